@@ -7,10 +7,12 @@ import io
 import json
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
-import threading
+import tempfile
+import weakref
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import cache, partial
@@ -22,8 +24,8 @@ import coord
 from coord.cli.commands import build_parser
 from coord.cli.main import main
 from coord.cli.selection import OUTDATED
-from support.fork_server import ForkedProcess
 from support.pages import without_load_warnings
+from support.programs import Program
 from support.waiting import MAX_WAIT, until
 
 #: Short election timeouts, for tests that wait for one. On a busy machine, leadership may then move at any time.
@@ -134,28 +136,31 @@ def in_parallel(*calls: Callable[[], object]) -> None:
 
 
 class Process:
-    """A command in a subprocess, whose output is collected line by line.
+    """A `coord` command that runs as a `Program` without input.
 
     It is forked from a preloaded server, unless it needs variables that may affect the startup of the interpreter.
     """
 
     def __init__(self, *arguments: str, cwd: str = "/", **more: str) -> None:
-        self.process: ForkedProcess | subprocess.Popen[str]
-        command = ["-m", "coord.cli", *arguments]
-        with open(os.devnull) as nothing:
-            options: dict[str, Any] = {"stdin": nothing, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
-            options.update(text=True, env=environment(**more), cwd=cwd)
-            if all(name.startswith("COORD_") for name in more):
-                self.process = ForkedProcess(*command, preload="coord.cli.commands", **options)
-            else:
-                self.process = subprocess.Popen([sys.executable, *command], **options)
-        self.lines: list[str] = []
-        self._errors: list[str] = []
-        self._changed = threading.Condition()
-        self._ended = False
-        self._threads = [threading.Thread(target=self._read), threading.Thread(target=self._read_errors)]
-        for thread in self._threads:
-            thread.start()
+        # Tests read the output after the command has exited, so the files last as long as this object.
+        directory = Path(tempfile.mkdtemp(prefix="coord-output-"))
+        weakref.finalize(self, shutil.rmtree, directory, ignore_errors=True)
+        forked = all(name.startswith("COORD_") for name in more) and "coord.cli.commands"
+        self._program = Program(directory, ["-m", "coord.cli", *arguments], environment(**more), forked=forked, cwd=cwd)
+        self._program.close_input()
+        self.process = self._program.process
+
+    @property
+    def lines(self) -> list[str]:
+        """The lines of its stdout. A last line without a newline counts only after the process has exited."""
+        is_running = self._program.is_running
+        *lines, rest = self._program.output.split("\n")
+        return [*lines, rest] if rest and not is_running else lines
+
+    @property
+    def errors(self) -> str:
+        """Its stderr, without warnings about an overloaded machine. Complete once the process has exited."""
+        return without_load_warnings(self._program.errors)
 
     def wait_for(self, text: str) -> str:
         """Wait for the first line that contains `text`, and return it."""
@@ -164,44 +169,17 @@ class Process:
 
     def wait_until(self, holds: Callable[[list[str]], bool], otherwise: str = "not what was waited for") -> None:
         """Wait until `holds(lines)` is true."""
-        with self._changed:
-            self._changed.wait_for(lambda: self._ended or holds(self.lines), MAX_WAIT)
-            assert holds(self.lines), f"{otherwise} in {self.lines}; stderr: {self._errors}"
+        with contextlib.suppress(AssertionError):  # the message below includes the output
+            until(lambda: not self._program.is_running or holds(self.lines))
+        assert holds(self.lines), f"{otherwise}: {self._program}"
 
     def end(self, number: int = signal.SIGTERM) -> int:
         """Send a signal, to this process alone, and return the exit code. Idempotent."""
-        if self.process.poll() is None:
-            self.process.send_signal(number)
+        self.process.send_signal(number)
         return self.wait()
 
     def wait(self) -> int:
-        code = self.process.wait(MAX_WAIT)
-        for thread in self._threads:
-            thread.join()
-        assert self.process.stdout is not None
-        assert self.process.stderr is not None
-        self.process.stdout.close()
-        self.process.stderr.close()
-        return code
-
-    @property
-    def errors(self) -> str:
-        """Its stderr, without warnings about an overloaded machine. Complete once the process has exited."""
-        return without_load_warnings("".join(self._errors))
-
-    def _read(self) -> None:
-        assert self.process.stdout is not None
-        for line in self.process.stdout:
-            with self._changed:
-                self.lines.append(line.rstrip("\n"))
-                self._changed.notify_all()
-        with self._changed:
-            self._ended = True
-            self._changed.notify_all()
-
-    def _read_errors(self) -> None:
-        assert self.process.stderr is not None
-        self._errors.extend(self.process.stderr)
+        return self.process.wait(MAX_WAIT)
 
 
 #: The fixtures `start_node` and `start_shared_node`.

@@ -13,12 +13,12 @@ import threading
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from types import TracebackType
 from typing import Any
 
 import coord
 from coord._platform.clock import clock
 from support.checkout import search_path
+from support.programs import Program
 from support.waiting import MAX_WAIT
 
 # By default, SIGTERM makes uWSGI reload, and --die-on-term makes it interrupt its workers.
@@ -64,28 +64,19 @@ class Server:
         """command: a Python module and its arguments, in which "{socket}" stands for the path to listen on.
         data: coord's data directory, by default in `directory`. variables: additional environment variables."""
         self.socket, self.data = directory / "http", data or directory / "data"
-        self._log = directory / "log"
         #: The errors of requests that were sent but got no response. The application may still have handled them.
         self.lost: list[Exception] = []
-        with self._log.open("wb") as log:
-            self.process = subprocess.Popen(
-                [sys.executable, "-m", *(part.replace("{socket}", str(self.socket)) for part in command)],
-                env=environment(DATA=str(self.data), **(variables or {})),
-                cwd=cwd,
-                stdout=log,
-                stderr=log,
-                start_new_session=True,
-            )
+        arguments = ["-m", *(part.replace("{socket}", str(self.socket)) for part in command)]
+        variables = environment(DATA=str(self.data), **(variables or {}))
+        self._program = Program(directory, arguments, variables, cwd=cwd or Path.cwd(), log=directory / "log")
+        self._program.close_input()
+        self.process = self._program.process
 
     def __enter__(self) -> Server:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        if self.process.poll() is None:
-            os.killpg(self.process.pid, signal.SIGKILL)
-            self.process.wait()
+    def __exit__(self, *exception: object) -> None:
+        self._program.kill()
 
     def get(self, path: str = "/") -> Any:
         """Return the decoded response, retrying until a worker is available."""
@@ -131,7 +122,7 @@ class Server:
         return self.process.wait(MAX_WAIT)
 
     def log(self) -> str:
-        return self._log.read_text(errors="replace")
+        return self._program.output
 
 
 class _Connection(http.client.HTTPConnection):

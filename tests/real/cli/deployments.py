@@ -4,41 +4,34 @@ from __future__ import annotations
 
 import shlex
 import signal
-import tempfile
-from contextlib import ExitStack
 from functools import cached_property
-from pathlib import Path
 
-import pytest
 from prometheus_client import CollectorRegistry
 
 import coord
 from support.command_line import Process, run, run_forked
 from support.etcd_servers import Etcd
+from support.harness import STORES, Harness
 from support.node_group import STEADY
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT
 
 WITH_MEMBERS = "embedded", "client"
-STORES = "postgresql", "etcd"
 DEPLOYMENTS = WITH_MEMBERS + STORES
 
 
-class Servers(ExitStack):
+class Servers(Harness):
     """The address of a server for each of `STORES`. A server starts on first use."""
 
     @cached_property
     def etcd(self):
+        # Unlike the harness's own etcd, this server does not sync, because no test restarts it.
         return self.enter_context(Etcd(1, "--unsafe-no-fsync")).address
 
     @cached_property
     def postgresql(self):
-        from support import databases  # the quick tests run without psycopg
-
-        if databases.INITDB is None:
-            pytest.skip(databases.MISSING)
-        server = self.enter_context(databases.Postgres(template=databases.template()))
-        return f"postgresql://app@127.0.0.1:{server.port}/one"
+        (host,) = self.deploy("postgresql")
+        return host.variables["COORD_ENDPOINTS"]
 
 
 class Group:
@@ -46,7 +39,7 @@ class Group:
 
     def __init__(self, deployment, servers, stack, options=STEADY):
         self.deployment = deployment
-        self.directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="coord-", dir="/tmp")))
+        self.directory = stack.enter_context(Harness()).directory
         self.name = self.directory.name
         self.registry = CollectorRegistry()
         self._stack = stack

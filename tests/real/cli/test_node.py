@@ -16,7 +16,8 @@ import pytest
 from coord._backends.control.errors import CommandError
 from coord.node import Node
 from support import command_line
-from support.command_line import StartNode, error_line, output, run
+from support.command_line import StartNode, environment, error_line, output, run
+from support.fork_server import ForkedProcess
 from support.ports import free_port
 from support.waiting import MAX_WAIT
 
@@ -96,18 +97,25 @@ def test_data_survives_sigkill(workdir: Path, start_node: StartNode) -> None:
 
 
 @pytest.mark.skipif(not sys.platform.startswith("linux"), reason="limits of another process are Linux's")
-def test_a_disk_failure_stops_the_node_with_the_reason(workdir: Path, start_node: StartNode) -> None:
+def test_a_disk_failure_stops_the_node_with_the_reason(workdir: Path) -> None:
     import resource
 
     at = ("--data-dir", str(workdir / "data"))
-    node = start_node(*at)
-    # From here on no file of that process takes a byte beyond its first.
-    resource.prlimit(node.process.pid, resource.RLIMIT_FSIZE, (1, 1))
-    done = run("put", "k", "v", *at)
-    assert done.returncode in (1, 5)
-    assert node.wait() == 1
-    assert "coord: this member stopped because the disk failed" in node.errors
-    assert "Traceback" not in node.errors
+    # The limit below would also apply to the output files of a `Process`, so this node writes to pipes.
+    node = ForkedProcess("-m", "coord.cli", "node", *at, text=True, env=environment(), preload="coord.cli.commands")
+    with node.stdin, node.stdout, node.stderr:
+        try:
+            assert any(" runs: " in line for line in node.stdout)
+            # From here on, the node cannot write beyond the first byte of any file.
+            resource.prlimit(node.pid, resource.RLIMIT_FSIZE, (1, 1))
+            done = run("put", "k", "v", *at)
+            assert done.returncode in (1, 5)
+            assert node.wait() == 1
+        finally:
+            node.send_signal(signal.SIGKILL)
+        errors = node.stderr.read()
+    assert "coord: this member stopped because the disk failed" in errors
+    assert "Traceback" not in errors
     assert not (workdir / "data" / "control.sock").exists()
 
 

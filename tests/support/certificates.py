@@ -9,7 +9,7 @@ from support.waiting import MAX_WAIT
 
 
 def certificate(directory):
-    """Create a self-signed certificate without a common name. Returns its path and its key's."""
+    """Create a self-signed certificate without a common name. Return the paths of the certificate and its key."""
     directory.mkdir(exist_ok=True)
     cert, key = directory / "cert", directory / "key"
     make = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -addext subjectAltName=IP:127.0.0.1"

@@ -41,7 +41,7 @@ def environment(**more: str) -> dict[str, str]:
     return {**plain, "PYTHONPATH": str(Path(coord.__file__).parent.parent), **more}
 
 
-#: These take over the process they run in.
+#: Commands that take over their process, so they cannot run in this one.
 NEED_A_PROCESS = ("node", "demo")
 #: Building the parser takes longer than most commands.
 _cached_parser = cache(build_parser)
@@ -188,7 +188,7 @@ NAMES = ("a", "b", "c")
 
 
 class Trio:
-    """Three nodes of one group that can be ended and started again, by name; each in a directory of its own."""
+    """Three nodes of one group, each with its own directory. A test can stop and restart them by name."""
 
     def __init__(self, workdir: Path, start_node: StartNode, options: str = STEADY, *, data: str = "data") -> None:
         self.workdir = workdir
@@ -217,7 +217,7 @@ class Trio:
         return str(self.workdir / f"{name}-{self._data}")
 
     def at(self, *names: str) -> tuple[str, ...]:
-        """The arguments that name these nodes."""
+        """Return the arguments that select these nodes."""
         return tuple(argument for name in names for argument in ("-d", self.path(name)))
 
     def status(self, name: str) -> dict[str, Any]:

@@ -21,14 +21,14 @@ from support.waiting import MAX_WAIT, until
 
 INITDB = shutil.which("initdb") or max(map(str, Path("/usr/lib/postgresql").glob("*/bin/initdb")), default=None)
 MISSING = "needs PostgreSQL's server, of Debian's package postgresql"
-#: The mode of each.
+#: The transaction mode for each driver. None selects the default.
 DRIVERS = {"psycopg": None, "psycopg2": None, "psycopg-marker": "marker", "psycopg2-marker": "marker", "sqlite": None}
 NAMES = ("one", "two")
 TABLE = "CREATE TABLE rows (key TEXT PRIMARY KEY)"
 
 
 def connect(driver, place, name="one"):
-    """place: a port, or for SQLite a folder."""
+    """place: a port, or a directory for SQLite."""
     if driver == "sqlite":
         return sqlite3.connect(f"{place}/{name}.db", timeout=0.2)
     return (psycopg2 if driver.startswith("psycopg2") else psycopg).connect(dsn(place, name))
@@ -128,7 +128,7 @@ class Postgres:
 
     def start(self):
         def answers():
-            # It gives up while the children of a killed one are still there.
+            # The server exits at startup while the children of a killed server are still running, so retry.
             if not self.running:
                 where = ["-D", "data", "-h", "127.0.0.1", "-p", str(self.port), "-k", ""]
                 settings = [f"--{name}={value}" for name, value in self.settings.items()]

@@ -18,9 +18,9 @@ DASHES = "----"
 class Block:
     """One command of a file."""
 
-    #: Lines that begin with "#", before the command.
+    #: The lines before the command that start with "#".
     comments: tuple[str, ...]
-    #: The command line, split at blanks.
+    #: The command line, split at whitespace.
     words: tuple[str, ...]
     #: The lines between the command and the dashes.
     lines: tuple[str, ...]

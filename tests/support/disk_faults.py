@@ -87,7 +87,7 @@ def content_hash(disk: MemoryDisk) -> bytes:
     digest = hashlib.blake2b(digest_size=16)
     for directory, names in sorted(disk._names.items()):
         for name, file in sorted(names.items()):
-            # Zeros at the end of a file are the same whether they were written or not.
+            # Trailing zeros count the same whether or not they were written.
             data = bytes(file.data).rstrip(b"\0")
             digest.update(f"{directory}/{name}\0{file.size}\0{len(data)}\0".encode())
             digest.update(data)

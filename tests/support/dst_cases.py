@@ -1,4 +1,4 @@
-"""What Debian's cron does when the clocks change, for tests of the timetable and of the scheduler.
+"""The times at which Debian's cron runs jobs around a daylight saving change, for timetable and scheduler tests.
 
 The first 33 situations and their expected times are those of `TestDstTransitions` in cronsim 2.6 by Pēteris Caune
 (https://github.com/cuu508/cronsim, tests/test_cronsim.py), restated in UTC. The last three are ours.

@@ -9,6 +9,6 @@ from support.etcd_servers import Etcd
 
 @pytest.fixture(scope="module")
 def shared_etcd():
-    # With room for the largest transaction of the API; tests of limits have an etcd as it comes.
+    # The limit fits the API's largest transaction. Tests of limits use an etcd with default settings.
     with Etcd(1, "--unsafe-no-fsync", "--max-txn-ops=257") as etcd:
         yield etcd

@@ -81,7 +81,7 @@ class Server:
 
     def start(self):
         with self.log.open("ab") as log:
-            # No ETCD_ variable of the environment may configure it.
+            # ETCD_ variables in the user's environment must not configure the server.
             self.process = subprocess.Popen(self.command, stdout=log, stderr=log, env={"GOMAXPROCS": "2"})
 
     def kill(self):

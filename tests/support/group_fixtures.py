@@ -14,21 +14,21 @@ from support.node_group import STEADY, Group, PartitionableNode
 
 @pytest.fixture
 def directory() -> Iterator[str]:
-    """A directory with a short path: an ipc address has about a hundred bytes."""
+    """A directory with a short path, because an ipc address is limited to about 100 bytes."""
     with tempfile.TemporaryDirectory(prefix="coord") as path:
         yield path
 
 
 @pytest.fixture
 def alone() -> Iterator[coord.Node]:
-    """A volatile group of one."""
+    """A single-member group without a data directory."""
     with coord.Node(options=STEADY, registry=None) as node:
         yield node
 
 
 @pytest.fixture
 def make_group(directory: str) -> Iterator[Callable[..., Group]]:
-    """Makes groups of three, not started. Arguments: `durable`, and fields of Options."""
+    """Return a function that creates an unstarted group of three. It takes `durable` and the fields of `Options`."""
     made: list[Group] = []
 
     def make(**arguments: Any) -> Group:

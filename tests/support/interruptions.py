@@ -35,8 +35,8 @@ class Interrupt(BaseException):
 
 @without_collections()
 def interrupt_at(number, call, modules=("coord.",)):
-    """Run `call`, and raise at the place `number` among those in `modules` where Python runs signal handlers: the start
-    of a function, and the return of a built-in. Return the exception, or None if there are fewer places."""
+    """Run `call`, and raise at point `number` among the points in `modules` where Python runs signal handlers: the
+    start of a function, and the return of a built-in. Return the exception, or None if there are fewer points."""
     places = itertools.count()
     error = Interrupt(number)
 
@@ -58,7 +58,7 @@ def interrupt_at(number, call, modules=("coord.",)):
 
 
 def interrupt_everywhere(call, modules=("coord.",)):
-    """Interrupt `call` at each place in turn. Yields the exception, which stays alive as in an error reporter."""
+    """Interrupt `call` once at each point. Yields each exception, which stays alive as in an error reporter."""
     for number in itertools.count():
         if (error := interrupt_at(number, call, modules)) is None:
             assert number > 0

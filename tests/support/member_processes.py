@@ -47,7 +47,7 @@ class MemberProcess:
         }
         #: Called with (member, process number, key, revision, value) for each change that the member has seen.
         self.on_seen: Callable[[str, int, str, int, Any], None] = lambda *seen: None
-        #: What the process runs.
+        #: The program that the process runs.
         self.script = Path(__file__).with_name("member_program.py")
         #: A command that wraps the interpreter, such as `unshare`.
         self.prefix: list[str] = []
@@ -73,7 +73,7 @@ class MemberProcess:
         return self._process.pid
 
     def launch(self) -> None:
-        """Start a process; does not wait until it serves."""
+        """Start the process, without waiting until the member is ready."""
         assert self._process is None
         environment = {**os.environ, "PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}
         arguments = str(self.script), json.dumps(self.settings)
@@ -124,7 +124,7 @@ class MemberProcess:
         try:
             return self.ask(do, **arguments).result(MAX_WAIT)
         except FutureTimeout as error:
-            # On Python 3.11 and later coord's own time-outs arrive here too.
+            # On Python 3.11 and later, coord's own timeouts are caught here too.
             if isinstance(error, coord.CoordError):
                 raise
             raise AssertionError(
@@ -163,7 +163,7 @@ class MemberProcess:
         shutil.copytree(self.data_dir, to, symlinks=True, ignore=shutil.ignore_patterns("*.sock"))
 
     def close(self) -> None:
-        """Kill it if it still lives, even if it is paused."""
+        """Kill the process if it is running, even if it is paused."""
         if self._process is not None:
             self.kill()
 
@@ -245,7 +245,7 @@ class Group:
         return self.members[name]
 
     def start(self, *names: str) -> None:
-        """Start these members, together."""
+        """Start these members concurrently, and wait until all are ready."""
         for name in names:
             self.members[name].launch()
         for name in names:
@@ -279,5 +279,5 @@ class Group:
             found = [member.call("status") for member in self.alive]
             if len({status["applied_index"] for status in found}) == 1:
                 return found
-            assert time.monotonic() < deadline, f"the members do not come to the same index: {found}"
+            assert time.monotonic() < deadline, f"the members did not reach the same index: {found}"
             time.sleep(0.05)

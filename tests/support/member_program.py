@@ -20,7 +20,7 @@ from typing import Any
 
 import coord
 
-#: Requests served at a time. Each may block for as long as its timeout says.
+#: The number of concurrent requests. Each may block until its timeout.
 THREADS = 64
 
 _speaking = threading.Lock()
@@ -48,7 +48,7 @@ class Served:
         return None if entry is None else [entry.value, entry.revision]
 
     def everything(self, timeout: float | None = None) -> dict[str, list[Any]]:
-        """Every key's value and revision, no older than this call."""
+        """Return the value and revision of every key, after a linearizable read."""
         config = self._node.config
         config.get("-", linearizable=True, timeout=timeout)
         entries = ((key, config.entry(key)) for key in config)
@@ -127,7 +127,7 @@ def serve(served: Served) -> None:
             request = json.loads(line)
             method: Callable[..., Any] = getattr(served, request["do"])
             pool.submit(answer, request["call"], method, request["arguments"])
-        # The parent is gone, or wants this process gone. Its requests need no answer now.
+        # The parent has exited or closed the input, so pending requests need no response.
         os._exit(0)
 
 

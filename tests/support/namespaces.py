@@ -17,12 +17,12 @@ from pathlib import Path
 from real.campaigns.faults.proxy import Link, Proxy
 from support.ports import free_addresses
 
-#: Sender and receiver.
+#: One direction between two members: the sender and the receiver.
 Way = tuple[str, str]
 
 
 class Network:
-    """What all have in common: a set of ways that are cut."""
+    """The base class of the networks. It tracks the directions that are cut."""
 
     kind = "plain"
 
@@ -35,21 +35,21 @@ class Network:
     # -- For members
 
     def bind(self, name: str) -> str:
-        """Where `name` listens."""
+        """Return the address on which `name` listens."""
         return self.addresses[name]
 
     def peers(self, name: str) -> dict[str, str]:
-        """All members' addresses, as `name` has to dial them."""
+        """Return the addresses at which `name` reaches the members."""
         return self.addresses
 
     def prefix(self, name: str) -> list[str]:
-        """What `name`'s process has to be started with."""
+        """Return the command that must wrap the process of `name`."""
         return []
 
     # -- For scenarios
 
     def cut(self, ways: Iterable[Way]) -> None:
-        """From now on exactly these ways are cut."""
+        """Cut exactly these directions, and heal all others."""
         wanted = set(ways)
         self._change(sorted(wanted - self._cut), sorted(self._cut - wanted))
         self._cut = wanted
@@ -58,42 +58,42 @@ class Network:
         self.cut(())
 
     def isolate(self, *names: str) -> None:
-        """Nobody reaches these, nor do they reach anybody, each other included."""
+        """Partition each of these members from all others, and from each other."""
         self.cut(way for way in self.ways if set(way) & set(names))
 
     def deafen(self, name: str) -> None:
-        """`name` hears nobody."""
+        """Drop all traffic to `name`."""
         self.cut(way for way in self.ways if way[1] == name)
 
     def mute(self, name: str) -> None:
-        """Nobody hears `name`."""
+        """Drop all traffic from `name`."""
         self.cut(way for way in self.ways if way[0] == name)
 
     def keep(self, *pairs: str) -> None:
-        """Only these pairs, as "ab", reach each other."""
+        """Keep only the links between these pairs, such as "ab"."""
         kept = {frozenset(pair) for pair in pairs}
         self.cut(way for way in self.ways if frozenset(way) not in kept)
 
     def split(self, *sides: Iterable[str]) -> None:
-        """Only members of one side reach each other."""
+        """Partition the members into these sides."""
         self.keep(*("".join(pair) for side in sides for pair in itertools.combinations(side, 2)))
 
     def close(self) -> None:
-        """Idempotent."""
+        """Release the network's resources. Idempotent."""
 
     def _change(self, to_cut: list[Way], to_heal: list[Way]) -> None:
         raise NotImplementedError("a plain network cannot be cut")
 
 
 class Plain(Network):
-    """Loopback as it is."""
+    """Loopback without faults."""
 
     def heal(self) -> None:
-        """Never cut."""
+        """Do nothing, because this network is never cut."""
 
 
 class Proxies(Network):
-    """Loopback, with a proxy on each way."""
+    """Loopback, with a proxy for each direction between two members."""
 
     kind = "proxies"
 
@@ -108,13 +108,13 @@ class Proxies(Network):
         }
 
     def weather(self, delay: tuple[float, float] = (0.0, 0.0), rate: float = 0.0) -> None:
-        """Seconds each piece takes, and bytes in a second, on every way from now on."""
+        """Set the delay range in seconds for each chunk, and the bandwidth in bytes per second, on all links."""
         for link in self._links.values():
             link.conditions.delay, link.conditions.rate = delay, rate
         self._changed()
 
     def reset(self, *ways: Way) -> None:
-        """End all connections on these ways."""
+        """Close all connections in these directions."""
         for way in ways:
             self._links[way].conditions.reset = True
         self._changed()
@@ -141,10 +141,10 @@ class Proxies(Network):
 
 
 class Namespaces(Network):
-    """Each member in a network namespace of its own, wired to a router in another one.
+    """Each member is in its own network namespace, and is connected to a router in another namespace.
 
-    A namespace lives as long as the process that holds it, and that ends with its input: nothing outlives the test.
-    What is cut the router drops without a word, each way for itself.
+    A namespace lasts as long as the process that holds it. That process exits at the end of its input, so it cannot
+    outlive the test. The router silently drops the packets of each direction that is cut.
     """
 
     kind = "namespaces"
@@ -165,15 +165,15 @@ class Namespaces(Network):
         return ["nsenter", f"--net=/proc/{self._holders[name].pid}/ns/net"]
 
     def slow_down(self, rate: str) -> None:
-        """As many bits in a second and no more on each member's wire; what does not fit is lost."""
+        """Limit the bandwidth to each member to `rate`, such as "1mbit". Excess packets are dropped."""
         for name in self.names:
             discipline = f"qdisc replace dev to-{name} root tbf rate {rate} burst 16kb latency 100ms"
             self._run("router", ["tc", *discipline.split()])
 
     def reset(self, *ways: Way) -> int:
-        """Abort all TCP connections of these ways at the sender's end.
+        """Abort all TCP connections in these directions, at the sender's end.
 
-        Returns the number of bytes that the senders had written and the receivers had not acknowledged. If the ways
+        Returns the number of bytes that the senders had written and the receivers had not acknowledged. If the links
         were cut before, these bytes are lost. Returns 0 on a kernel without CONFIG_INET_DIAG_DESTROY.
         """
         unacknowledged = 0
@@ -192,7 +192,7 @@ class Namespaces(Network):
     def heal(self) -> None:
         super().heal()
         for name in self.names:
-            # There may be none.
+            # This fails if `slow_down` was not called.
             self._run("router", ["tc", "qdisc", "del", "dev", f"to-{name}", "root"], check=False)
 
     def close(self) -> None:
@@ -252,7 +252,7 @@ class Namespaces(Network):
 
 
 def namespaces_allowed() -> bool:
-    """Whether they can be made, wired and cut here."""
+    """Return whether this machine can create, connect and partition network namespaces."""
     if os.environ.get("COORD_FAULTS_NETWORK") == "proxies":
         return False
     if os.geteuid() != 0 or not all(shutil.which(tool) for tool in ("ip", "ss", "unshare", "nsenter")):

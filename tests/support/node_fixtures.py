@@ -18,7 +18,7 @@ OPTIONS = replace(STEADY, wal_segment_bytes=1 << 20)
 
 
 class Nodes:
-    """Makes members a, b and c of one group, each with its address and its directory."""
+    """Creates members a, b and c of one group, each with its own address and directory."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -58,6 +58,6 @@ def nodes() -> Iterator[Nodes]:
 
 @pytest.fixture
 def node() -> Iterator[coord.Node]:
-    """A group of one, serving."""
+    """A running single-member group."""
     with coord.Node(registry=None) as node:
         yield node

@@ -125,7 +125,7 @@ class Group:
             self.nodes.pop(name).stop()
 
     def leader(self, among: Iterable[str] = ()) -> PartitionableNode:
-        """The leader, once it is ready to serve and the other running members, or those given, follow it."""
+        """Wait until the leader is ready and all running members, or those in `among`, follow it. Return the leader."""
 
         def agreed() -> PartitionableNode | None:
             found = [self.nodes[name].status() for name in (among or self.nodes)]

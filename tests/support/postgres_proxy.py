@@ -10,7 +10,7 @@ from support.tcp_proxy import TcpProxy
 class Proxy(TcpProxy):
     def __init__(self, port):
         self._open = {"request": threading.Event(), "answer": threading.Event()}
-        #: Something is being held back.
+        #: Set while the proxy holds data back.
         self.holds = threading.Event()
         self.heal()
         super().__init__(port)

@@ -50,7 +50,7 @@ def incarnation_of(name: str) -> int:
 
 
 def batch(term: int, first: int, *payloads: str, kind: int = COMMANDS, time: int = 0) -> Batch:
-    """A batch with these payloads; without any, a no-op."""
+    """Return a batch with these payloads, or a no-op batch if there are none."""
     if not payloads:
         return make_batch(NOOP, term, first, time, [encode_entry(b"")], 1)
     entries = [encode_entry(payload.encode()) for payload in payloads]
@@ -67,7 +67,7 @@ def membership_batch(term: int, index: int, membership: Membership) -> Batch:
 
 
 def log_of(*terms: int) -> list[Batch]:
-    """A log with one entry of each of these terms, each in a batch of its own."""
+    """Return a log with one entry for each of these terms, each in its own batch."""
     return [batch(term, index, f"{index}") for index, term in enumerate(terms, start=1)]
 
 
@@ -117,7 +117,7 @@ class Disk:
 class Member:
     """One core that the test drives directly. Its disk syncs immediately unless `hold_disk` is set."""
 
-    #: Bytes of a snapshot sent at a time.
+    #: The size of a snapshot chunk.
     chunk_bytes = 8
 
     def __init__(
@@ -144,14 +144,14 @@ class Member:
         self.core = Core(name, self.incarnation, settings or RaftSettings(), rng, start, now)
         #: Sent messages that have not been collected yet.
         self.outbox: list[Send] = []
-        #: Every command but Send and Persist, since the start.
+        #: All commands since the start, except for Send and Persist.
         self.done: list[Command] = []
         #: (index, payload) of each command applied.
         self.applied: list[tuple[int, str]] = []
         if self.disk.snapshot is not None:
             self.applied = self._restored(self.disk.snapshot.index)
         self._pulled = b""
-        #: Reads answered: by id, the index, or None for a failure.
+        #: The result of each completed read by its id: the index, or None for a failure.
         self.reads: dict[int, int | None] = {}
         #: Called with each command but Send, before it is performed.
         self.on_command: Callable[[str, Command], None] = lambda name, command: None
@@ -383,7 +383,7 @@ class Cluster:
         for _ in range(100_000):
             if not self.deliver():
                 return
-        raise AssertionError("the members never stop talking")
+        raise AssertionError("the members never stop sending messages")
 
     def run(self, seconds: float) -> None:
         """Advance time by `seconds`, and run all timers that become due."""
@@ -411,7 +411,7 @@ class Cluster:
     def leader(self) -> Member:
         """The member that leads the newest term."""
         leading = [member for name, member in self.members.items() if name not in self.down and _leads(member)]
-        assert leading, f"nobody leads: {[member.core.role for member in self.members.values()]}"
+        assert leading, f"there is no leader: {[member.core.role for member in self.members.values()]}"
         return max(leading, key=lambda member: member.core.term)
 
     def elect(self, name: str) -> Member:
@@ -436,7 +436,7 @@ def _leads(member: Member) -> bool:
 
 
 def started(*terms: int, term: int | None = None, members: str = "abc", settings: RaftSettings | None = None) -> Member:
-    """Member "a" with one entry of each of these terms on its disk, in the last one's term or a newer one."""
+    """Return member "a" with one stored entry for each of `terms`. Its term is `term`, by default the highest."""
     hard_state = HardState(max([*terms, 0]) if term is None else term)
     return Member("a", members, settings, disk=Disk(hard_state=hard_state, batches=log_of(*terms)))
 

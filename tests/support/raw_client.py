@@ -55,11 +55,11 @@ class RawClient:
         self.group = group
         self.session = _random.getrandbits(63) | 1
         self.sequence = 0
-        #: Acknowledged: every reply up to here has been taken.
+        #: The client has received the replies to all sequence numbers up to this one.
         self.low_water = 0
-        #: Entries by sequence that are not answered; 0 is the open.
+        #: The entries without a reply, by sequence number. Entry 0 opens the session.
         self.unanswered: dict[int, bytes] = {}
-        #: What each was answered with, and how often.
+        #: The first reply to each sequence number, and the number of replies.
         self.replies: dict[int, Any] = {}
         self.reply_counts: dict[int, int] = {}
         self.received: list[tuple[str, Any]] = []
@@ -88,7 +88,7 @@ class RawClient:
             try:
                 message = decode_from_member(frame, self.identity).message
             except BadFrame as error:
-                if error.reason != "recipient":  # it was for who this client was before
+                if error.reason != "recipient":  # the frame was addressed to an earlier identity
                     raise
                 continue
             if type(message) is Welcome and not self.identity.fingerprint:
@@ -117,7 +117,7 @@ class RawClient:
     def until(self, condition: Callable[[], Any], what: str = "") -> Any:
         deadline = clock() + MAX_WAIT
         while not (value := condition()):
-            assert clock() < deadline, f"gave up waiting: {what}; heard {self.received[-5:]}"
+            assert clock() < deadline, f"gave up waiting: {what}; received {self.received[-5:]}"
             self.poll(0.01)
         return value
 
@@ -141,7 +141,7 @@ class RawClient:
         message: M = self.until(found, f"a {kind.__name__}")
         return message
 
-    # What an honest client does.
+    # The requests of a well-behaved client.
 
     def hello(self, member_name: str) -> Welcome:
         self.send_frame(member_name, encode(self.identity._replace(fingerprint=0, group_number=0), "", self._hello()))

@@ -18,7 +18,7 @@ from pathlib import Path
 
 from support.checkout import ROOT
 
-#: Computes until its parent has gone, so that no load remains even after a SIGKILL.
+#: Spins until its parent exits, so that no load remains even after a SIGKILL.
 _SPIN = "import os, sys\nwhile os.getppid() == int(sys.argv[1]): sum(range(100_000))"
 
 

@@ -88,7 +88,7 @@ def _compiled(function: types.FunctionType, edits: list[Edit], errors_name: str)
         source = source.replace(edit.old, edit.new)
     names = function.__code__.co_freevars
     if "__class__" in names:
-        # `super()` needs a class around it.
+        # `super()` needs an enclosing class.
         source = "class _Around:\n" + textwrap.indent(source, "    ")
     tree = ast.parse(source)
     definition = next(node for node in ast.walk(tree) if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef))
@@ -109,4 +109,4 @@ def _find(module: types.CodeType, name: str) -> types.CodeType:
                 return constant
             if constant.co_name == "_Around":
                 return _find(constant, name)
-    raise AssertionError(f"no {name} in what was compiled")
+    raise AssertionError(f"the compiled code has no function {name}")

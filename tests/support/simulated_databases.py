@@ -18,7 +18,7 @@ class Database:
         self.locked = {}
         #: (xid, rows) of the prepared branches that were committed, oldest first.
         self.commits = []
-        #: If set, its connections have `prepared_ages`.
+        #: If set, connections to this database have the method `prepared_ages`.
         self.clock = None
         self.prepared_at = {}
 
@@ -40,7 +40,7 @@ class Preparing:
     def __init__(self, database, step):
         self.database, self._step = database, step
         self.rows, self.xid, self.closed = set(), None, False
-        #: A constraint fails at the end.
+        #: If set, a deferred constraint fails at the prepare or the commit.
         self.refuses = False
 
     def step(self):

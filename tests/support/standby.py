@@ -59,7 +59,7 @@ class Standby(Postgres):
         self._link.heal()
 
     def catch_up(self):
-        """Wait until queries here see all that the primary has committed."""
+        """Wait until this standby has replayed everything that the primary has committed."""
         [position] = self.primary.ask("SELECT pg_current_wal_flush_lsn()")
         until(lambda: self.ask(f"SELECT pg_last_wal_replay_lsn() >= '{position}'")[0], "the standby to catch up")
 

@@ -20,7 +20,7 @@ MEMBERSHIP = membership_of({"a": "ipc:///tmp/a", "b": "ipc:///tmp/b", "c": "ipc:
 
 
 def counter_mint() -> Callable[[], int]:
-    """Distinct non-zero numbers that look nothing like record bytes, the same in every run."""
+    """Return a generator of distinct, reproducible, non-zero numbers that do not resemble the bytes of a record."""
     count = itertools.count(1)
     return lambda: int.from_bytes(hashlib.sha256(b"%d" % next(count)).digest()[:8], "little") | 1
 

@@ -51,7 +51,7 @@ def poll_for(seconds: float, *members: Member) -> None:
             member.iterate()
 
 
-#: What an anonymous, unencrypted peer says before its first frame (ZMTP 3.0).
+#: The bytes that an anonymous, unencrypted peer sends before its first frame (ZMTP 3.0).
 GREETING = b"\xff" + bytes(8) + b"\x7f\x03\x00" + b"NULL".ljust(20, b"\0") + bytes(32)
 READY_DEALER = b"\x04\x1c\x05READY\x0bSocket-Type\x00\x00\x00\x06DEALER"
 READY_ROUTER = READY_DEALER.replace(b"DEALER", b"ROUTER")
@@ -62,9 +62,9 @@ def handshake(connection: socket.socket, ready: bytes, timeout: float = MAX_WAIT
     connection.settimeout(timeout)
     connection.sendall(GREETING + ready)
     answer = b""
-    while b"READY" not in answer:  # a frame before the other end is ready would be taken for a command
+    while b"READY" not in answer:  # the other end would parse an earlier frame as a ZMTP command
         received = connection.recv(4096)
-        assert received, "the other end hung up"
+        assert received, "the other end closed the connection"
         answer += received
 
 
@@ -99,7 +99,7 @@ class TransportHarness:
         return self._addresses[name]
 
     def unused_address(self) -> str:
-        """An address at which nobody listens."""
+        """Return an address on which nothing listens."""
         probe = self.start("nobody")
         probe.transport.close()
         return self._addresses["nobody"]

@@ -28,13 +28,13 @@ def workdir() -> Iterator[Path]:
 
 @pytest.fixture
 def start_node() -> Iterator[StartNode]:
-    """Start `coord node` with these arguments, and wait until it runs; whatever is left is killed at the end."""
+    """Start `coord node`, and wait until it runs. Nodes that are still running after the test are killed."""
     yield from _start_nodes()
 
 
 @pytest.fixture(scope="module")
 def start_shared_node() -> Iterator[StartNode]:
-    """The same, for nodes that all tests of a module use."""
+    """Like `start_node`, for nodes that all tests of a module share."""
     yield from _start_nodes()
 
 
@@ -54,7 +54,7 @@ def _start_nodes() -> Iterator[StartNode]:
 
 @pytest.fixture
 def terminal() -> Iterator[StartTerminal]:
-    """Start a command on a terminal; it is ended with the test."""
+    """Start a command on a terminal. The command is killed after the test."""
     started: list[Terminal] = []
 
     def start(*arguments: str, **more: Any) -> Terminal:

@@ -30,5 +30,5 @@ def matches_page(command: str, seen: str, text: str = PAGE) -> bool:
 
 
 def _on_any_machine(text: str) -> str:
-    """Without the bars of a histogram, which may be too short to be seen, and without a verdict."""
+    """Remove the rows of a histogram and the verdict, which depend on the speed of the machine."""
     return re.sub(r"(?m)^ *# ms # *█*\n", "", normalized(text)).replace("FAIL", "PASS")

@@ -67,7 +67,7 @@ class Journal:
     def __init__(self, path: Path) -> None:
         self.path = path
         self._records: list[Record] = []
-        #: So many bytes have been read. It grows fast, and is looked at again and again.
+        #: The number of bytes read so far. The file grows fast and is polled often, so each byte is read once.
         self._read = 0
 
     def command(self, code: int) -> list[str]:
@@ -112,7 +112,7 @@ def is_gone(pid: int) -> bool:
     return False
 
 
-#: The arguments of a hold, as `coord lock run x` gives them.
+#: The arguments of the `hold` request that `coord lock run x` sends.
 HOLD: dict[str, Any] = {
     "kind": "lock",
     "name": "x",
@@ -176,7 +176,7 @@ class ScriptedNode:
         self._connection = socket.socket(socket.AF_UNIX)
 
     def accept(self) -> dict[str, Any]:
-        """The arguments of the next hold that is asked for."""
+        """Wait for the next `hold` request, and return its arguments."""
         while True:
             self.hang_up()
             self._connection, _ = self._listener.accept()

@@ -13,12 +13,12 @@ from coord._records.timetable import Timetable
 from support.command_line import run
 from support.waiting import until
 
-#: Not due during a test.
+#: Schedules that are not due during a test.
 RARE, DECADE = "0 2 29 2 *", 3650 * 86_400
 
 
 def declare(node, name, when, tz="UTC"):
-    """Return the job once its timetable is stored, and what the command must show for it."""
+    """Declare a schedule. Once its timetable is stored, return the job and the fields that `once ls` must show."""
     job, timetable = node.schedule(name, when, tz=tz)(lambda: None), Timetable(when, tz)
     until(lambda: timetable.path(name) in node.config, "the timetable is stored")
     return job, {"when": when, "tz": tz, "next": timetable.after(time.time()), "overdue": 0}

@@ -38,7 +38,7 @@ PEERS = {"a": "ipc:///tmp/a", "b": "ipc:///tmp/b", "c": "ipc:///tmp/c"}
 
 
 class Old:
-    """A machine with two sessions: A holds `job`, has a key that ends with it and one that does not; B waits."""
+    """A state machine with two sessions. A holds `job`, and wrote an ephemeral and a permanent key. B waits."""
 
     A, B = 11, 7
 

@@ -22,7 +22,7 @@ _PARTS = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]|[\r\n]|[^\x1b\r\n]+")
 
 
 class Terminal:
-    """Runs a command as a user at a terminal would; ended by `end`, or by Ctrl-C on its keyboard."""
+    """A command on a pseudo-terminal. A test can read its screen and press keys, including Ctrl-C."""
 
     def __init__(self, *arguments: str, program: Sequence[str] = COORD, **more: str) -> None:
         self._master, slave = pty.openpty()
@@ -72,7 +72,7 @@ class Terminal:
                 lines[row:] = [lines[row][:column]]
             elif part.startswith("\x1b[") and part.endswith("F"):
                 row, column = row - int(part[2:-1]), 0
-                assert row >= 0, "it went up beyond its own lines"
+                assert row >= 0, "the cursor moved above the command's first line"
             elif part.startswith("\x1b["):
                 assert part in ("\x1b[?25l", "\x1b[?25h"), repr(part)
             else:
@@ -84,7 +84,7 @@ class Terminal:
         os.write(self._master, keys.encode())
 
     def wait(self) -> int:
-        """Its exit code, once it has ended."""
+        """Wait for the command to exit, and return its exit code."""
         code = self.process.wait(MAX_WAIT)
         self._thread.join()
         os.close(self._master)
@@ -97,13 +97,13 @@ class Terminal:
             self.wait()
 
     def _read(self) -> None:
-        # A character may come in two parts.
+        # The bytes of one character may arrive in two reads.
         decode = codecs.getincrementaldecoder("utf-8")().decode
         while True:
             try:
                 part = os.read(self._master, 65536)
             except OSError:
-                part = b""  # nobody has the other end any more
+                part = b""  # all processes have closed the terminal
             with self._changed:
                 self.shown += decode(part)
                 self._ended = not part

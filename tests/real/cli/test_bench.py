@@ -15,7 +15,7 @@ from support.command_line import error_line, output, parsed, run
 from support.ports import free_port
 from support.waiting import until
 
-#: So slow may any machine be.
+#: Thresholds that even the slowest machine meets.
 ANYTHING = ("--min-rate", "0.001", "--max-p99", "1000")
 
 
@@ -51,7 +51,7 @@ def test_missed_thresholds_fail(member: str) -> None:
 
 def test_progress_bar_and_cleanup_after_ctrl_c(member: str, terminal: StartTerminal) -> None:
     done = terminal("bench", "--seconds", "0.5", "-d", member, *ANYTHING)
-    # The bar may be gone before anybody looks at the screen.
+    # The bar may be erased before the test reads the screen, so check the raw output.
     done.wait_until(lambda shown: " of 0.5 s" in shown)
     assert done.wait() == 0
     assert done.screen()[0].startswith("put  calls/s")

@@ -11,12 +11,12 @@ from real.cli.terminal import StartTerminal
 from support.command_line import output
 
 PROMPT = "ready> "
-#: How each is started without its user's settings, and what it is told first.
+#: For each shell: the command that starts it without the user's settings, and the first line to enter.
 SHELLS = {
     "bash": (("bash", "--noprofile", "--norc", "-i"), "true"),
     "zsh": (("zsh", "-f", "-i"), "autoload -U compinit && compinit -u -D"),
 }
-#: What is typed, where `~` is the Tab key, and the words that are run in the end.
+#: The typed keys, where `~` stands for Tab, and the arguments that the command then receives.
 LINES = {
     "stat~": ["status"],
     "hist~-o js~": ["history", "-o", "json"],
@@ -26,7 +26,7 @@ LINES = {
     "completion z~": ["completion", "zsh"],
     "ls -d data-d~": ["ls", "-d", "data-directory"],
     "snapshot inspect data-f~": ["snapshot", "inspect", "data-file"],
-    # Nothing is known of these words, so they are left alone.
+    # These arguments have no completions, so they stay unchanged.
     "put stat~": ["put", "stat"],
     "get k --timeout js~": ["get", "k", "--timeout", "js"],
 }
@@ -49,7 +49,7 @@ def test_the_words_of_a_line_are_completed(shell: str, tmp_path: Path, terminal:
         screen.wait_until(lambda shown: shown.count(PROMPT) >= prompts)
         screen.press(f"{line}\n")
 
-    # Some shells leave a directory's last "/" there, some take it away.
+    # Some shells keep the trailing "/" of a completed directory, so the function removes it.
     enter(f"cd {tmp_path}; {first}; . ./script; coord() {{ printf '%s\\n' \"${{@%/}}\" '' >> run; }}")
     for line in LINES:
         enter(f"coord {line}".replace("~", "\t"))

@@ -160,7 +160,7 @@ def test_several_requests_on_one_connection(server: ControlServer) -> None:
     until(lambda: server.served == 4)
 
 
-def test_every_key_is_listed_however_many(server: ControlServer, node: coord.Node) -> None:
+def test_a_long_key_list_is_returned_in_pages(server: ControlServer, node: coord.Node) -> None:
     futures = [node.config.put_async(f"k/{number:04d}", None) for number in range(250)]
     for future in futures:
         future.result(MAX_WAIT)
@@ -250,14 +250,14 @@ def test_the_socket_is_private_and_a_stale_one_is_replaced(node: coord.Node, wor
     server.close(MAX_WAIT)
 
 
-def test_a_file_in_the_way_is_left_alone(node: coord.Node, workdir: Path) -> None:
+def test_a_regular_file_at_the_socket_path_is_not_replaced(node: coord.Node, workdir: Path) -> None:
     (workdir / "control.sock").write_text("mine")
     with pytest.raises(ConfigurationError, match="is not a socket"):
         ControlServer(node, Listener(control_address(None, str(workdir))))
     assert (workdir / "control.sock").read_text() == "mine"
 
 
-def test_over_loopback(node: coord.Node) -> None:
+def test_the_control_socket_works_over_loopback(node: coord.Node) -> None:
     address = control_address(f"tcp://127.0.0.1:{free_port()}", None)
     server = ControlServer(node, Listener(address))
     with ControlClient(address) as client:
@@ -286,7 +286,7 @@ def test_addresses_that_are_refused(text: str | None, data_dir: str | None, prob
 
 
 class FakeNode:
-    """Takes one connection, reads the request, and answers with these bytes."""
+    """A control socket that accepts one connection, reads the request, and responds with the given bytes."""
 
     def __init__(self, workdir: Path, answer: bytes, *, hold: bool = False) -> None:
         self.address = control_address(None, str(workdir))

@@ -20,7 +20,7 @@ from real.cli.terminal import CTRL_C, StartTerminal
 from support.command_line import Process
 from support.waiting import until
 
-#: So short are the pauses in which one can watch; what happens is the same.
+#: Shortens the pauses that let a viewer follow the demo. Its steps stay the same.
 SHORT_PAUSES = """
 import sys
 from coord.cli import main
@@ -54,7 +54,7 @@ def test_a_complete_run_without_a_terminal(workdir: Path) -> None:
 
 @pytest.mark.slow
 def test_keep_runs_on_a_terminal_until_ctrl_c(workdir: Path, terminal: StartTerminal) -> None:
-    """In `--keep`, to the end of the story and into the time after it, then Ctrl-C from the keyboard."""
+    """With `--keep`, the demo continues after its last step, until the user presses Ctrl-C."""
     program = (sys.executable, "-c", SHORT_PAUSES)
     demo = terminal("demo", "--keep", program=program, TMPDIR=str(workdir), COLUMNS="100", LINES="30")
     for step in ("is the leader in term", "killed the leader", "has caught up", "running until Ctrl-C"):
@@ -62,7 +62,7 @@ def test_keep_runs_on_a_terminal_until_ctrl_c(workdir: Path, terminal: StartTerm
     demo.press(CTRL_C)
     assert demo.wait() == 0, demo.shown[-2000:]
     assert "\x1b[?25l" in demo.shown
-    # The cursor is given back, and nothing hides it again.
+    # The cursor is visible at the end.
     assert demo.shown.rindex("\x1b[?25h") > demo.shown.rindex("\x1b[?25l")
     assert "checking once more" in demo.shown
     assert "none lost" in demo.shown
@@ -76,19 +76,22 @@ def leftovers(workdir: Path) -> list[Path]:
 
 
 def member_pids(workdir: Path) -> list[int]:
-    """Processes whose command line names `workdir`."""
+    """Return the ids of the processes whose command line contains `workdir`."""
     found = []
     for entry in Path("/proc").iterdir():
         try:
             if entry.name.isdigit() and os.fsencode(workdir) in (entry / "cmdline").read_bytes():
                 found.append(int(entry.name))
         except OSError:
-            continue  # ended meanwhile
+            continue  # the process has exited
     return found
 
 
 def wait_until_gone(workdir: Path) -> None:
-    until(lambda: not member_pids(workdir) and not leftovers(workdir), "nothing is left")
+    until(
+        lambda: not member_pids(workdir) and not leftovers(workdir),
+        "the members have exited and their files are deleted",
+    )
 
 
 def test_sigterm_leaves_nothing_behind(workdir: Path) -> None:
@@ -129,7 +132,7 @@ def test_a_missing_write_would_be_noticed() -> None:
     written = {"a": {"demo/a/0001": 1, "demo/a/0002": 2}, "b": {"demo/b/0001": 1}}
     whole = {"demo/a/0001": 1, "demo/a/0002": 2, "demo/b/0001": 1, "demo/b/0002": 2}
     assert missing_writes(written, {"a": whole, "b": whole}) == []
-    # A later write of the same key, acknowledged or not, has taken its place.
+    # A later write has overwritten the key. It does not matter whether that write was acknowledged.
     assert missing_writes(written, {"a": {**whole, "demo/a/0001": 1 + SLOTS}}) == []
     lacking = {key: value for key, value in whole.items() if key != "demo/b/0001"}
     assert missing_writes(written, {"a": whole, "b": lacking}) == [

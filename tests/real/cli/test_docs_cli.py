@@ -27,13 +27,13 @@ from support.waiting import MAX_WAIT, until
 #: The member with `LEADS` wins the election. The timeouts are so long that no other member campaigns on a busy machine.
 LEADS = "priority=1 heartbeat=0.3 election_timeout=[10.0,15.0] session_ttl=200.0 disk_stall_timeout=300.0"
 FOLLOWS = "heartbeat=0.3 election_timeout=[60.0,90.0] session_ttl=200.0 disk_stall_timeout=300.0"
-#: Its own tests compare it with the page: it takes long.
+#: The demo takes long, so test_demo.py compares its output with the page.
 ELSEWHERE = ("coord demo",)
 
 
 @pytest.fixture
 def page(workdir: Path, start_node: StartNode, monkeypatch: pytest.MonkeyPatch) -> str:
-    """The page's text, for somebody who has started its members: but for the ports, which are free ones."""
+    """Start the members as the page describes, but on free ports. Return the page's text with those ports."""
     text = PAGE
     for port in ("7400", "7401", "7402"):
         text = text.replace(f":{port}", f":{free_port()}")
@@ -55,7 +55,7 @@ def page(workdir: Path, start_node: StartNode, monkeypatch: pytest.MonkeyPatch) 
     first, second, third = starts
     assert "--name a " in first
     in_parallel(partial(start, first, LEADS), partial(start, second, FOLLOWS))
-    # Two of three elect one without the third, which finds it elected.
+    # Two members are enough to elect a leader. The third then joins as a follower.
     until(lambda: run("leader", "-d", "b").stdout == "a\n", "a leads")
     start(third, FOLLOWS)
 

@@ -25,12 +25,12 @@ SHORT = ("--seconds", "0.2")
 
 
 def run_doctor(*arguments: str, **environment: str) -> tuple[int, dict[str, dict[str, str]]]:
-    """Exit code, and findings by the name of their check."""
+    """Run `coord doctor`, and return its exit code and its findings by the name of their check."""
     done = run("doctor", "-o", "json", *SHORT, *arguments, **environment)
     assert done.stderr == ""
     report = json.loads(done.stdout)
     assert {finding["mark"] for finding in report["findings"]} <= {PASSED, WARNING, ERROR}
-    # Whoever is told that something is wrong is told what to do.
+    # Every warning and error must come with a fix.
     assert all(finding["fix"] for finding in report["findings"] if finding["mark"] != PASSED)
     return done.returncode, {finding["check"]: finding for finding in report["findings"]}
 
@@ -91,7 +91,7 @@ def test_a_running_group_is_checked_through_its_data_directory(
     assert "settings" not in findings
 
     nodes["c"].end()
-    # Who is gone is waited for as long.
+    # The doctor waits this long for the stopped member.
     monkeypatch.setattr(doctor, "_ANSWER_SECONDS", 1.0)
     code, findings = run_doctor("-d", str(workdir / "a"))
     assert code == 1
@@ -119,7 +119,7 @@ def test_a_member_with_a_custom_control_address(workdir: Path, start_node: Start
 
 
 def test_invalid_settings_are_found_before_the_start(workdir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(doctor, "_ANSWER_SECONDS", 0.2)  # nobody is there to answer
+    monkeypatch.setattr(doctor, "_ANSWER_SECONDS", 0.2)  # no member is running
     key = str(workdir / "key")
     generate(key)
     os.chmod(key, 0o644)
@@ -157,7 +157,7 @@ MOUNTS = [
 @pytest.mark.parametrize(
     ("path", "kind"), [("/srv/x", "ext4"), ("/run/x", "tmpfs"), ("/runs", "ext4"), ("/a b/c", "nfs4")]
 )
-def test_a_file_system_is_the_one_mounted_there(path: str, kind: str) -> None:
+def test_the_file_system_of_a_path_is_found_by_its_mount_point(path: str, kind: str) -> None:
     assert measure.file_system_of(path, MOUNTS) == kind
 
 
@@ -232,7 +232,7 @@ def test_metric_files_of_dead_processes(tmp_path: Path) -> None:
     environment = {"PROMETHEUS_MULTIPROC_DIR": str(tmp_path)}
     finding = checks.check_metrics(MemberSetup("/"), environment)
     assert finding is not None and finding.mark == PASSED
-    # No process has such a number: Linux gives none above 2**22.
+    # No process has this id, because Linux assigns none above 2**22.
     (tmp_path / "counter_99999999.db").touch()
     finding = checks.check_metrics(MemberSetup("/"), environment)
     assert finding is not None and finding.mark == WARNING

@@ -227,7 +227,7 @@ def test_an_ended_session_is_not_logged_as_an_outage(group, caplog):
     output("session", "end", "victim", *group.flags)
     until(lambda: worker.session.id != session and worker.session.state == "VALID", "a new session")
     logs.flush(MAX_WAIT)
-    # On etcd, the worker learns at once that its session is gone, but not why.
+    # On etcd, the worker immediately detects that its session has ended, but not why.
     assert ("victim: an operator has ended its session" in caplog.text) == (group.deployment != "etcd")
     assert "victim: cannot use" not in caplog.text
 

@@ -527,5 +527,5 @@ def test_the_program_ends_before_another_holder_gets_the_lock(takeovers, deploym
         if ending == "killed":
             assert code == -signal.SIGKILL, name
         else:
-            # `once run` cannot write after its session has ended, which happens at once on etcd.
+            # `once run` cannot write after its session has ended, which happens immediately on etcd.
             assert code == (1 if "could not be recorded" in takeover.command.errors else 128 + signal.SIGKILL), name

@@ -27,10 +27,10 @@ ABC = ("a", "b", "c")
         ({5: {"a": "1", "b": "1", "c": "2"}}, {"c": 5}),
         ({5: {"a": "1", "b": "1", "c": "1"}, 9: {"a": "4", "b": "3", "c": "3"}}, {"a": 9}),
         ({5: {"a": "1", "b": "2", "c": "3"}}, {"a": 5, "b": 5, "c": 5}),
-        # A learner's word is no majority.
+        # A learner does not count towards a majority.
         ({5: {"a": "1", "x": "2"}}, {"a": 5, "x": 5}),
         ({5: {"a": "1", "b": "1", "x": "2"}}, {"x": 5}),
-        # Different indexes, different states: nothing is wrong with that.
+        # States at different indexes may differ.
         ({5: {"a": "1"}, 6: {"b": "2"}, 7: {"c": "3"}}, {}),
     ],
 )
@@ -59,7 +59,7 @@ def test_members_that_were_not_compared(
 # With real members.
 
 
-def test_a_group_of_one_is_equal(workdir: Path) -> None:
+def test_a_single_member_group_is_reported_as_equal(workdir: Path) -> None:
     with Node(data_dir=workdir / "data", registry=None):
         assert output("hash", "-d", str(workdir / "data")).splitlines()[-1] == "group coord: equal"
     assert "no node is listening" in error_line(FAILED, "hash", "-d", str(workdir / "none"))
@@ -75,16 +75,16 @@ def test_three_members(workdir: Path, start_node: StartNode) -> None:
     rows = [line.split() for line in said[1:4]]
     assert [row[0] for row in rows] == list(NAMES)
     assert {row[3] for row in rows} == {"equal"}
-    # Two may have been caught at one index, and the third with one of them at another.
+    # Two members may have been compared at one index, and the third with one of them at another index.
     assert len({(row[1], row[2]) for row in rows}) == len({row[1] for row in rows}) <= 2
     assert said[4] == "group trio: equal"
 
-    # One is asked, and nobody has told the others anything yet.
+    # Only one member is queried, and the others have not reported a hash through the log yet.
     done = run("hash", *trio.at("a"))
     assert done.returncode == NOT_COMPARABLE
     assert done.stdout.splitlines()[-1].startswith("group trio: not comparable: a, b, c. Select these members too")
 
-    # One is gone: the others are still compared with each other.
+    # While one member is down, the other two are still compared.
     gone = trio.without(leader)[0]
     trio.nodes[gone].end(9)
     done = run("hash", "--timeout", "1", *trio.at(*NAMES))
@@ -95,12 +95,12 @@ def test_three_members(workdir: Path, start_node: StartNode) -> None:
         said_ = error_line(USAGE, "hash", *trio.at(leader), "-d", str(workdir / "other"))
     assert said_ == "coord: These members belong to different groups: coord, trio"
 
-    # One member knows of all, once all have cut a snapshot: what each told went through the log.
+    # Each member reports its hash through the log when it takes a snapshot. Then one member can compare all three.
     trio.start(gone)
     for number in range(120):
         output("put", f"k{number}", "v", *trio.at(leader))
     for name in "bc":
-        until(lambda name=name: run("hash", *trio.at(name)).returncode == OK, f"{name} was told by all")
+        until(lambda name=name: run("hash", *trio.at(name)).returncode == OK, f"{name} has the hashes of all members")
     assert output("hash", *trio.at("b")).splitlines()[-1] == "group trio: equal"
     found = parsed("hash", *trio.at("c"))
     assert found["verdict"] == "equal"
@@ -110,7 +110,7 @@ def test_three_members(workdir: Path, start_node: StartNode) -> None:
     assert min(indexes) >= 100
 
 
-def test_a_difference_is_named(workdir: Path) -> None:
+def test_a_diverged_member_is_named(workdir: Path) -> None:
     directory = str(workdir / "data")
     with Node("a", data_dir=directory, registry=None) as node:
         machine = node._caller.running_loop().engine.machine
@@ -119,7 +119,7 @@ def test_a_difference_is_named(workdir: Path) -> None:
         done = run("hash", "-d", directory, "-o", "json")
         assert done.returncode == DIVERGED
         assert '"verdict": "diverged"' in done.stdout
-        # Of the members that this group has, only `a` votes.
+        # `a` is the only voter of this group.
         assert '"odd": ["c"]' in done.stdout
         said = run("hash", "-d", directory)
         assert said.returncode == DIVERGED
@@ -129,7 +129,7 @@ def test_a_difference_is_named(workdir: Path) -> None:
 
 
 def test_members_are_polled_until_they_share_an_index(monkeypatch: pytest.MonkeyPatch) -> None:
-    """While there are writes their indexes differ again and again; what was seen of each is kept."""
+    """During writes, the members are rarely at the same index, so the command keeps the hashes of earlier polls."""
     seen = iter([(10, 11), (11, 13), (13, 14)])
     asked: list[int] = []
 
@@ -146,4 +146,4 @@ def test_members_are_polled_until_they_share_an_index(monkeypatch: pytest.Monkey
     found = parsed("hash", "--control", "ipc:///a", "--control", "ipc:///b")
     assert found["verdict"] == "equal"
     assert found["members"]["a"] == {"index": 11, "state_hash": f"{11:016x}"}
-    assert asked == [10, 11], "b's state of index 11 was known when a came to it"
+    assert asked == [10, 11], "b's hash at index 11 must be remembered until a reaches that index"

@@ -26,7 +26,7 @@ from real.cli.holding import HOLD, HoldClient, Journal, LeaseProxy, is_gone, wai
 from support.command_line import Process, StartNode, error_line, in_parallel, output, parsed, run, run_forked
 from support.waiting import MAX_WAIT, until
 
-#: Short leases, and elections that leave room for them; `session_ttl` is long enough for a machine that is busy.
+#: Short leases and matching election timeouts. `session_ttl` is still long enough for a busy machine.
 SHORT = "heartbeat=0.05 election_timeout=[0.3,0.6] session_ttl=3.0"
 
 
@@ -35,15 +35,15 @@ def locks(*at: str) -> dict[str, dict[str, Any]]:
 
 
 def wait_for_queue(name: str, length: int, *at: str) -> None:
-    until(lambda: (locks(*at).get(name) or {"waiting": 0})["waiting"] == length, f"{length} wait for {name!r}")
+    until(lambda: (locks(*at).get(name) or {"waiting": 0})["waiting"] == length, f"{length} waiters for {name!r}")
 
 
-# Against one node, by the command line.
+# Commands against one node.
 
 
 @pytest.fixture(scope="module")
 def at(shared_workdir: Path) -> Iterator[tuple[str, str]]:
-    """The arguments that name the node."""
+    """The arguments that select the node."""
     directory = str(shared_workdir / "data")
     node = Process("node", "--data-dir", directory)
     node.wait_for(" runs: ")
@@ -57,7 +57,7 @@ LockRun = Callable[..., Process]
 
 @pytest.fixture
 def hold() -> Iterator[LockRun]:
-    """Start `coord lock run` with these arguments; whatever is left is killed at the end."""
+    """Start `coord lock run`. Commands that are still running after the test are killed."""
     started: list[Process] = []
 
     def start(*arguments: str) -> Process:
@@ -74,7 +74,7 @@ def journal(workdir: Path) -> Journal:
     return Journal(workdir / "journal")
 
 
-def test_one_at_a_time_in_order(at: tuple[str, str], journal: Journal, hold: LockRun) -> None:
+def test_commands_hold_a_lock_one_at_a_time_and_in_order(at: tuple[str, str], journal: Journal, hold: LockRun) -> None:
     first = hold("turns", *at, "--", *journal.command(0))
     begun = journal.wait_for("start")
     second = hold("turns", *at, "--", *journal.command(0))
@@ -185,7 +185,7 @@ def test_waiting_prints_nothing_without_a_terminal(at: tuple[str, str], journal:
     assert waiter.errors == ""
 
 
-# A node that stops, is killed, or is stopped by a signal.
+# A node that stops, is killed or is paused.
 
 
 def test_a_stopping_node_terminates_commands_first(
@@ -283,7 +283,7 @@ def test_without_a_quorum(workdir: Path) -> None:
     assert text == "coord: lock 'x' was not granted in time: the group has no quorum"
 
 
-# The control socket's side of it, in this process.
+# The control socket's `hold` operation, with the node in this process.
 
 
 @pytest.fixture
@@ -311,7 +311,7 @@ def test_the_message_sequence_of_a_hold(server: ControlServer, node: coord.Node)
         first = hold_client.ends_at
         assert first - hold_client.jeopardy_at == pytest.approx(node.options.lease - node.options.jeopardy)
         assert first <= clock() + node.options.lease
-        # Every renewal is told, and none takes away.
+        # Each renewal is reported, and extends the lease.
         for _ in range(3):
             hold_client.expect("lease")
             assert hold_client.ends_at > first
@@ -320,7 +320,7 @@ def test_the_message_sequence_of_a_hold(server: ControlServer, node: coord.Node)
         send_frame(hold_client.socket, ["release"])
         assert hold_client.expect("done") == ["done", None]
         assert not node.check_sequencer(sequencer)
-        # The connection is good for more.
+        # The connection can be reused.
         send_frame(hold_client.socket, [1, "hold", {**HOLD, "kind": "election", "value": "me"}])
         hold_client.expect("held")
         leader = node.election("x").leader()
@@ -341,7 +341,7 @@ def test_a_waiter_can_cancel(server: ControlServer, node: coord.Node) -> None:
 
 
 def wait_for_waiters(node: coord.Node, count: int) -> None:
-    until(lambda: len(node.lock("x").describe().waiting) == count, f"{count} wait")
+    until(lambda: len(node.lock("x").describe().waiting) == count, f"{count} waiters")
 
 
 def test_the_lock_of_a_disconnected_client_is_held_until_its_lease_ends(
@@ -354,15 +354,15 @@ def test_the_lock_of_a_disconnected_client_is_held_until_its_lease_ends(
             hold_client.expect("held")
             hold_client.expect("lease")
             hold_client.socket.sendall(last_words[name])
-        # Side by side: each hears the node out, and half a frame is no mistake once its sender was silent for a while.
+        # In parallel, because each client reads until the node closes its connection, which can take a while.
         in_parallel(*(hold_client.end for hold_client in hold_clients.values()))
         for name, hold_client in hold_clients.items():
             granted = node.lock(name).acquire(timeout=MAX_WAIT)
             assert clock() >= hold_client.ends_at
             assert granted is not None
             granted.release()
-    until(lambda: server.dropped == len(last_words) - 1, "all but the silent one are counted")
-    until(lambda: read_leases(str(Path(server.address.path).parent)) == (0.0, 0.0), "nobody relies on anything")
+    until(lambda: server.dropped == len(last_words) - 1, "all clients but the silent one are counted as dropped")
+    until(lambda: read_leases(str(Path(server.address.path).parent)) == (0.0, 0.0), "no lease is stored")
 
 
 def test_leases_are_stored_until_they_are_released(server: ControlServer, node: coord.Node) -> None:
@@ -390,7 +390,7 @@ def test_a_disconnected_waiter_leaves_the_queue(server: ControlServer, node: coo
             hold_client.expect("waiting")
             hold_client.socket.sendall(b"nonsense")
             wait_for_waiters(node, 0)
-    until(lambda: server.dropped == 1, "the nonsense is counted")
+    until(lambda: server.dropped == 1, "the invalid frame is counted")
 
 
 def test_a_lost_hold_is_reported(server: ControlServer, node: coord.Node) -> None:
@@ -401,7 +401,9 @@ def test_a_lost_hold_is_reported(server: ControlServer, node: coord.Node) -> Non
         hold_client.expect("done")
 
 
-def test_others_are_served_while_all_holds_are_taken(server: ControlServer, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_other_requests_are_served_at_the_limit_of_holds(
+    server: ControlServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
     assert held_locks.HOLDS_MAX < CONNECTIONS_MAX
     monkeypatch.setattr(held_locks, "HOLDS_MAX", 1)
     with HoldClient(server.address) as hold_client:
@@ -475,7 +477,7 @@ def test_many_locks_are_listed_in_pages(server: ControlServer, node: coord.Node)
     assert json.dumps(pages)
 
 
-def test_frames_are_those_of_the_protocol() -> None:
+def test_a_frame_is_a_length_followed_by_msgpack() -> None:
     data = msgpack.packb(["release"])
     assert FrameReader().feed(struct.pack(">I", len(data)) + data) == [["release"]]
 

@@ -43,7 +43,7 @@ def test_every_command_has_help(name: str) -> None:
 @pytest.mark.parametrize(
     "arguments", [(), ("bogus",), ("put", "k"), ("status", "--bogus"), ("get", "k", "--timeout", "x")]
 )
-def test_wrong_usage_ends_with_2(arguments: tuple[str, ...]) -> None:
+def test_wrong_usage_exits_with_2(arguments: tuple[str, ...]) -> None:
     done = run(*arguments)
     assert done.returncode == 2
     assert done.stdout == ""
@@ -56,8 +56,8 @@ def test_a_missing_node_argument_is_explained() -> None:
     )
 
 
-def test_ctrl_c_while_it_is_loaded_shows_no_traceback(tmp_path: Path) -> None:
-    """One of the modules that it needs takes long."""
+def test_ctrl_c_during_the_imports_shows_no_traceback(tmp_path: Path) -> None:
+    """A fake `argparse` makes the imports hang."""
     (tmp_path / "argparse.py").write_text("import time; print('loading', flush=True); time.sleep(600)")
     path = os.pathsep.join([str(tmp_path), environment()["PYTHONPATH"]])
     command = Process("status", PYTHONPATH=path)
@@ -116,7 +116,7 @@ def test_without_a_command_it_shows_its_help(tmp_path: Path) -> None:
 
 
 def test_put_warns_about_a_string_that_looks_like_json(workdir: Path) -> None:
-    """`false` as a text is true in every program that reads it."""
+    """The string "false" is truthy in a program that reads it."""
     with coord.Node(data_dir=workdir / "d", registry=None) as node:
         at = ("-d", str(workdir / "d"))
         for value, said in (("false", True), ("5", True), ("[1]", True), ("hello", False), ('"x"', False)):

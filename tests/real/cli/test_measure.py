@@ -56,7 +56,7 @@ def test_histograms_merge_and_round_trip_through_json(some: list[float], others:
 
 
 class Clock:
-    """Time that passes only when somebody sleeps or works."""
+    """A fake clock that advances only when a caller sleeps or works."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.now = 100.0
@@ -74,7 +74,7 @@ def test_an_open_loop_has_no_coordinated_omission(monkeypatch: pytest.MonkeyPatc
         clock.spend(0.5 if number == 2 else 0.001)
 
     result = load.open_loop(lambda: call, rate=10, callers=1, seconds=1.0)
-    # Due at 0.2 s, and then every 0.1 s: the later ones began late, and each took as long as its user waited.
+    # The slow call is due at 0.2 s. Later calls start late, and their latency counts from their due time.
     waits = [0.5, 0.401, 0.302, 0.203, 0.104, 0.005, 0.001, 0.001, 0.001, 0.001]
     assert len(result.took) == 10
     for place, wait in enumerate(sorted(waits), 1):
@@ -92,7 +92,7 @@ def test_an_open_loop_counts_failures_separately(monkeypatch: pytest.MonkeyPatch
 
     result = load.open_loop(lambda: call, rate=10, callers=1, seconds=1.0)
     assert (len(result.took), result.failed) == (4, Counter(TimeoutError=6))
-    # Nothing was answered from then to the end.
+    # No call succeeded after 0.301 s.
     assert result.gap == pytest.approx(1.0 - 0.301)
 
 
@@ -102,7 +102,7 @@ def test_a_closed_loop_calls_back_to_back(monkeypatch: pytest.MonkeyPatch) -> No
     assert (len(result.took), result.seconds, result.rate, result.took.longest) == (4, 1.0, 4.0, 0.25)
 
 
-def test_each_caller_makes_its_own_call_and_no_number_comes_twice() -> None:
+def test_each_caller_creates_its_own_call_and_call_numbers_are_unique() -> None:
     makers: list[int] = []
     numbers: list[int] = []
 
@@ -150,7 +150,7 @@ def test_in_flight_calls_never_exceed_the_window() -> None:
 @pytest.mark.parametrize(
     "calls", [load.puts, load.reads, extra.local_reads, extra.mixed, load.own_lock, extra.shared_lock]
 )
-def test_every_load_can_be_put_on_a_group(calls: Callable[[load.LoadTarget], load.Call]) -> None:
+def test_every_workload_runs_against_a_group(calls: Callable[[load.LoadTarget], load.Call]) -> None:
     with coord.Node(registry=None) as node:
         target = extra.CoordTarget(node)
         assert len(load.closed_loop(lambda: calls(target), callers=2, seconds=0.05).took) >= 2

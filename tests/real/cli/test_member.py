@@ -11,7 +11,7 @@ from support.waiting import until
 
 
 class Hosts:
-    """Nodes by name, in one folder."""
+    """Nodes by name, with their sockets and data in one directory."""
 
     def __init__(self, workdir: Path, start_node: StartNode) -> None:
         self.workdir = workdir

@@ -40,7 +40,7 @@ THREE = "a=tcp://127.0.0.1:1,b=tcp://127.0.0.1:2,c=tcp://127.0.0.1:3"
 def test_settings_that_are_refused(
     workdir: Path, arguments: tuple[str, ...], problem: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    # Before it has taken over its process, so this one will do.
+    # The settings are rejected before the command takes over its process, so it can run in this one.
     monkeypatch.setattr(command_line, "NEED_A_PROCESS", ())
     monkeypatch.setattr(Node, "start", mock.Mock(side_effect=CommandError("it was started")))
     assert problem in error_line(2, "node", *(argument.replace("{}", str(workdir)) for argument in arguments))
@@ -119,7 +119,7 @@ def test_a_disk_failure_stops_the_node_with_the_reason(workdir: Path) -> None:
     assert not (workdir / "data" / "control.sock").exists()
 
 
-def test_a_control_address_of_its_own(workdir: Path, start_node: StartNode) -> None:
+def test_a_custom_control_address(workdir: Path, start_node: StartNode) -> None:
     address = f"tcp://127.0.0.1:{free_port()}"
     start_node("--data-dir", str(workdir / "data"), "--control", address)
     assert output("leader", "--control", address) == "node\n"

@@ -55,17 +55,17 @@ def test_the_library_and_the_command_share_records(node: coord.Node, workdir: Pa
 def test_a_failed_job_backs_off_and_is_given_up(node: coord.Node, workdir: Path) -> None:
     assert once(workdir, "--retry", "0", command="exit 7") == (7, "")
     assert once(workdir, "--retry", "600", command="exit 7") == (7, "")
-    assert once(workdir) == (0, ""), "it rests"
+    assert once(workdir) == (0, ""), "the job must be in its retry delay"
     (record,) = parsed("once", "ls", "report", "-d", str(workdir / "d"))
     assert (record["state"], record["tries"], record["error"]) == ("failed", 2, "exit code 7")
     del node.config["coord/once-rests/report/monday"]
-    assert once(workdir, "--attempts", "2") == (0, ""), "it was given up"
+    assert once(workdir, "--attempts", "2") == (0, ""), "the job must have used up its attempts"
     assert once(workdir) == (0, "monday\n")
 
 
 @pytest.fixture
 def lost(node: coord.Node, monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """States of jobs: the next record with such a state is written, but the answer to that is lost."""
+    """A list of job states. The next write of a record in such a state succeeds, but its response is lost."""
     states: list[str] = []
     commit = Transaction.commit
 
@@ -98,7 +98,7 @@ def test_nothing_runs_before_its_start_is_recorded(node: coord.Node, workdir: Pa
 
 @pytest.fixture
 def spared() -> Iterator[None]:
-    """A SIGTERM that comes once the command is over does not end the tests."""
+    """Ignore SIGTERM, so that a signal that arrives after the command has returned does not end pytest."""
     before = signal.signal(signal.SIGTERM, lambda number, frame: None)
     yield
     signal.signal(signal.SIGTERM, before)
@@ -107,7 +107,7 @@ def spared() -> Iterator[None]:
 def test_sigterm_interrupts_the_retries_to_record_the_result(
     node: coord.Node, workdir: Path, spared: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It would wait for ever before its second try."""
+    """The retry delay is infinite, so only the signal can end the command."""
     monkeypatch.setattr(once_commands, "_PAUSE_SECONDS", math.inf)
     runs = workdir / "runs"
 

@@ -20,13 +20,13 @@ pytestmark = pytest.mark.quick
 
 @pytest.fixture(scope="module")
 def at(shared_workdir: Path) -> Iterator[tuple[str, str]]:
-    """The arguments that name the node."""
+    """The arguments that select the node."""
     directory = str(shared_workdir / "data")
     node = Process("node", "--data-dir", directory)
     node.wait_for(" runs: ")
     yield "--data-dir", directory
     assert node.end() == 0
-    # What `test_hostile_bytes_do_not_stop_the_node` left, if it ran; of all its connections the first alone.
+    # `test_hostile_bytes_do_not_stop_the_node` may have caused one warning. Only its first connection is logged.
     assert node.errors.count("\n") == node.errors.count("control: dropped a connection") <= 1
 
 
@@ -100,7 +100,7 @@ def test_status_members_leader(at: tuple[str, str]) -> None:
     assert parsed("leader", *at) == {"leader": "node", "term": 1}
 
 
-def test_transfer_with_nobody_to_transfer_to(at: tuple[str, str]) -> None:
+def test_transfer_fails_without_another_member(at: tuple[str, str]) -> None:
     assert "leadership was not handed over" in error_line(1, "transfer", *at)
     assert "'x' is not a member of the group" in error_line(2, "transfer", "x", *at)
 
@@ -112,7 +112,7 @@ def test_the_node_may_be_named_by_the_environment(at: tuple[str, str]) -> None:
     assert "no node is listening at ipc:///nowhere/control.sock" in error_line(1, "leader", "-d", "/nowhere")
 
 
-def test_a_reader_that_stops_reading_is_no_error(at: tuple[str, str]) -> None:
+def test_a_closed_stdout_ends_a_watch_without_an_error_message(at: tuple[str, str]) -> None:
     output("put", "large", "x" * 60_000, *at)
     process = subprocess.Popen(
         [sys.executable, "-m", "coord.cli", "watch", "large", *at],
@@ -141,7 +141,7 @@ def test_hostile_bytes_do_not_stop_the_node(at: tuple[str, str]) -> None:
     assert parsed("status", *at)["control"]["dropped"] == 3
 
 
-def test_the_directory_is_taken(at: tuple[str, str]) -> None:
+def test_a_second_node_cannot_use_the_same_directory(at: tuple[str, str]) -> None:
     assert at[1] in error_line(1, "node", *at)
 
 

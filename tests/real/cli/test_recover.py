@@ -49,12 +49,12 @@ from support.ports import free_port
 from support.storage_builders import PATH, appended, batch, counter_mint, fresh_storage, put, take_snapshot, voted
 from support.waiting import MAX_WAIT, until
 
-# What is on the disk, wherever it is stopped.
+# The state of the disk after a crash at any point.
 
 SEGMENT_BYTES = 600
 CONTENT = b"".join(sha256(b"%d" % number).digest() for number in range(40))
 MEMBERSHIP = membership_of({"a": "ipc:///tmp/a"})
-#: What a start reads: everything that decides what a member is and does.
+#: The state that a member recovers from its disk at startup.
 Start = tuple[HardState, SnapshotMeta | None, tuple[bytes, ...], int]
 
 
@@ -63,7 +63,7 @@ def meta_at(index: int, term: int) -> SnapshotMeta:
 
 
 def start_on(disk: MemoryDisk) -> Start:
-    """Start a member as a node does. CoordError: it refuses."""
+    """Recover the disk as a starting node does. Raises CoordError if the node would refuse to start."""
     directory = open_directory(PATH, group="g", name="a", fingerprint=77, mint=counter_mint(), files=disk)
     storage = DiskStorage(directory, mint=counter_mint(), fsync="inline", segment_bytes=SEGMENT_BYTES)
     try:
@@ -73,7 +73,7 @@ def start_on(disk: MemoryDisk) -> Start:
         snapshot = recovered.snapshot
         if snapshot is not None:
             size = len(storage.read_snapshot(snapshot.index, 0, snapshot.size))
-            assert size == snapshot.size, "the snapshot it starts with is not all there"
+            assert size == snapshot.size, "the recovered snapshot is incomplete"
         return seen(recovered)
     finally:
         storage.close()
@@ -138,15 +138,15 @@ def test_a_restore_is_atomic_across_crashes() -> None:
             assert IDENTITY not in survivor.names(PATH), f"a refused start formatted {sorted(names)}"
         survivor.restart()
         restore_on(survivor)
-        assert start_on(survivor) == restored, f"done again, after {sorted(names)}"
+        assert start_on(survivor) == restored, f"the repeated restore, after a crash that left {sorted(names)}"
     assert min(outcomes.values()) > 0, outcomes
-    assert outcomes["refused"] > 20, f"hardly anything was looked at: {outcomes}"
+    assert outcomes["refused"] > 20, f"too few crash states were checked: {outcomes}"
     assert start_on(disk) == restored
     assert MARKER not in disk.names(PATH)
 
 
 def test_a_restore_fails_cleanly_on_every_error() -> None:
-    """Whatever call of the disk fails: no member starts there, and another attempt works."""
+    """Whichever disk operation fails, the directory is either complete or can be restored again."""
     restored: Start = (HardState(6), meta_at(1000, 4), (batch(1001, 5).data,), 1000)
     failed = 0
     for kind in ("create", "write", "sync", "rename", "sync_directory"):
@@ -162,7 +162,7 @@ def test_a_restore_fails_cleanly_on_every_error() -> None:
                     restore_on(disk)
             disk.restart()
             assert start_on(disk) == restored, f"call {nth} of {kind} failed"
-    assert failed > 20, "hardly any call failed"
+    assert failed > 20, "too few failures were injected"
 
 
 def old_member() -> MemoryDisk:
@@ -192,8 +192,8 @@ def test_a_recovery_is_atomic_across_crashes() -> None:
     outcomes = {before: 0, after: 0}
     assert len(outcomes) == 2
     for survivor in survivors(disk, recover):
-        outcomes[start_on(survivor)] += 1  # a KeyError here is a mix of the two
-    assert min(outcomes.values()) > 5, "hardly anything was looked at"
+        outcomes[start_on(survivor)] += 1  # a KeyError means a mix of the old and the new state
+    assert min(outcomes.values()) > 5, "too few crash states were checked"
     assert start_on(disk) == after
 
 
@@ -206,7 +206,7 @@ def test_a_copy_has_an_identity_only_when_it_is_complete() -> None:
         names = survivor.names(copy) if copy in survivor._names else []
         if IDENTITY in names:
             whole += 1
-            assert names == sorted({*names, *disk.names(copy)}), "it has an identity, and not all of the rest"
+            assert names == sorted({*names, *disk.names(copy)}), "the copy has an identity but lacks other files"
             found = open_stopped(copy, mint=counter_mint(), files=survivor, segment_bytes=SEGMENT_BYTES)
             assert (found.batches, found.snapshot) == (stopped.batches, stopped.snapshot)
             found.close()
@@ -218,7 +218,7 @@ def test_a_copy_has_an_identity_only_when_it_is_complete() -> None:
 
 
 class Load:
-    """Writes on and on through one member; what was acknowledged is known, with its revision."""
+    """Writes continuously through one member, and records the revision of each acknowledged write."""
 
     def __init__(self, *at: str) -> None:
         self.acknowledged: dict[str, int] = {}
@@ -240,7 +240,7 @@ class Load:
         return max(self.acknowledged.values())
 
     def wait_for(self, more: int) -> None:
-        """Until so many more writes were acknowledged."""
+        """Wait until `more` further writes are acknowledged."""
         count = len(self.acknowledged) + more
         until(lambda: len(self.acknowledged) >= count, f"{count} writes acknowledged")
 
@@ -273,10 +273,10 @@ def test_recovery_after_the_loss_of_two_disks_under_load(workdir: Path, start_no
     output("snapshot", "save", saved, *group.at("b"))
     load.wait_for(30)
     newest = load.newest
-    # All that c had applied, it has.
+    # The recovery must keep every key that c has applied.
     held = set(output("ls", *group.at("c")).split())
 
-    # b's directory survives somewhere, forgotten; a's does not.
+    # The directory of a is lost. A forgotten copy of b's directory survives.
     for name in ("a", "b"):
         group.nodes[name].end(9)
     load.end()
@@ -284,7 +284,7 @@ def test_recovery_after_the_loss_of_two_disks_under_load(workdir: Path, start_no
     shutil.move(group.path("b"), workdir / "old-b")
     shutil.rmtree(group.path("a"))
 
-    # Before anything is done, it says what there is.
+    # A dry run reports the member's state.
     seen_first = parsed("recover", "--dry-run", *group.at("c"))
     assert (seen_first["group"], seen_first["name"]) == ("trio", "c")
     assert seen_first["last_index"] >= newest
@@ -293,15 +293,15 @@ def test_recovery_after_the_loss_of_two_disks_under_load(workdir: Path, start_no
     assert "are lost, even if they were acknowledged" in told
     assert f"the original directory is backed up in {group.path('c')}.before-recovery" in told
 
-    # The same command as ever starts it, and at once it leads.
+    # The member starts with its usual command, and becomes the leader.
     group.start("c")
     assert wait_for_leader(*group.at("c")) == "c"
     [status] = [json.loads(output("status", "-o", "json", *group.at("c")))]
     assert [member["name"] for member in status["members"]] == ["c"]
-    assert set(output("ls", *group.at("c")).split()) >= held, "it lost what it had"
+    assert set(output("ls", *group.at("c")).split()) >= held, "the recovery lost keys"
     assert output("get", "service", "--linearizable", *group.at("c")) == "up\n"
 
-    # Tokens: those of the old group are stale, and it can give none that is not.
+    # The new tokens are higher than all tokens of the old group, which a guard now rejects.
     after = token_of("job", *group.at("c"))
     assert after >> EPOCH_SHIFT > before >> EPOCH_SHIFT
     guard = FenceGuard()
@@ -309,18 +309,18 @@ def test_recovery_after_the_loss_of_two_disks_under_load(workdir: Path, start_no
     with pytest.raises(StaleToken):
         guard.check("job", before)
     revision = int(output("put", "service", "again", *group.at("c")))
-    assert revision > newest + (1 << 29), "a revision that clients have seen could come a second time"
+    assert revision > newest + (1 << 29), "a revision that clients have seen could be reused"
     refused = error_line(FAILED, "watch", "--from-revision", str(newest + 1), *group.at("c"))
     assert "Read the current state, then watch from its revision" in refused
 
-    # What comes back of the old group finds nobody: its name and place are right, its group is not.
+    # A returning member of the old group is rejected, although its name and address are right.
     group.start("b", directory=str(workdir / "old-b"))
-    until(lambda: "dropped a frame: cluster: " in group.nodes["c"].errors, "news of the old member")
+    until(lambda: "dropped a frame: cluster: " in group.nodes["c"].errors, "c rejects the old member")
     assert run("leader", "--data-dir", str(workdir / "old-b")).returncode == NO_QUORUM
     assert wait_for_leader(*group.at("c")) == "c"
     assert parsed("members", *group.at("c"))[0]["name"] == "c"
 
-    # And all that was acknowledged before the file was asked for is in that.
+    # The backup contains every write that was acknowledged before it was requested.
     assert parsed("snapshot", "inspect", saved)["index"] >= last_before
 
 
@@ -342,7 +342,7 @@ def test_the_typed_confirmation(workdir: Path) -> None:
 
 
 def member(directory: str) -> None:
-    """A group of one, `g 1`, that ran for a moment."""
+    """Create the data directory of a stopped single-member group named "g 1"."""
     with Node(data_dir=directory, group="g 1", registry=None) as node:
         node.config["k"] = "v"
 
@@ -366,7 +366,7 @@ def at_a_terminal(directory: str, run_shell: str) -> int:
         os.close(theirs)
 
 
-def test_commands_of_the_cluster_protocol_version_are_recovered(workdir: Path) -> None:
+def test_a_log_with_commands_of_a_later_protocol_version_is_recovered(workdir: Path) -> None:
     directory = str(workdir / "data")
     member(directory)
     with Node(data_dir=directory, group="g 1", registry=None) as node, node.config.transaction() as changes:
@@ -375,7 +375,7 @@ def test_commands_of_the_cluster_protocol_version_are_recovered(workdir: Path) -
     assert parsed("recover", "--dry-run", "-d", directory)["keys"] == 2
 
 
-def test_the_copy_is_the_member_as_it_was(workdir: Path) -> None:
+def test_recovery_backs_up_the_original_directory(workdir: Path) -> None:
     directory = str(workdir / "data")
     member(directory)
     index = parsed("recover", "--dry-run", "-d", directory)["last_index"]
@@ -385,11 +385,11 @@ def test_the_copy_is_the_member_as_it_was(workdir: Path) -> None:
     assert parsed("recover", "--dry-run", "-d", copy)["last_index"] == index
     assert output(*arguments, "--backup", str(workdir / "mine")).count(str(workdir / "mine")) == 1
     output(*arguments)
-    assert os.path.isdir(f"{copy}-2"), "a second copy took the place of the first"
+    assert os.path.isdir(f"{copy}-2"), "the second backup overwrote the first"
     output(*arguments, "--no-backup")
     assert not os.path.exists(f"{copy}-3")
     assert "already contains 'identity'" in error_line(USAGE, *arguments, "--backup", copy)
-    # Each time it is a new group, above the one before.
+    # Each recovery creates a new group with higher indexes.
     rows = [parsed("recover", "--dry-run", "-d", each)["last_index"] for each in (copy, f"{copy}-2", directory)]
     assert rows == sorted(set(rows))
 
@@ -417,18 +417,18 @@ def test_unusable_directories_are_rejected(workdir: Path, start_node: StartNode)
     empty = workdir / "empty"
     empty.mkdir()
     assert "contains no member's data" in error_line(USAGE, "recover", *yes, "-d", str(empty))
-    assert not list(empty.iterdir()), "looking into it left something behind"
+    assert not list(empty.iterdir()), "the rejected command created files"
 
     directory = str(workdir / "data")
     node = start_node("--data-dir", directory)
     said = error_line(FAILED, "recover", *yes, "-d", directory)
     assert f"is in use by another process (pid {node.process.pid})" in said
     for value in ("one", "two"):
-        # What a later record says was on disk is damaged below, and not torn.
+        # A later record proves that the first one was durable, so the damage below cannot be a torn write.
         output("put", "k", value, "-d", directory)
     node.end()
 
-    # A member that never met the others: nobody ever gave it an entry.
+    # This member never reached its peers, so its log is empty.
     alone = str(workdir / "alone")
     node = start_node(
         *("--name", "a", "--bind", f"ipc://{workdir}/a.sock", "--data-dir", alone),
@@ -449,7 +449,7 @@ def test_unusable_directories_are_rejected(workdir: Path, start_node: StartNode)
 
 
 def contents(directory: str) -> list[tuple[str, int]]:
-    """Names and sizes; but for the lock, which has the number of whichever process looked last, of any length."""
+    """Return the names and sizes of the files, except for LOCK, which holds the id of the last process to open it."""
     return sorted((path.name, path.stat().st_size) for path in Path(directory).iterdir() if path.name != "LOCK")
 
 
@@ -491,7 +491,7 @@ def test_the_commands_of_the_documentation_run_in_its_order(workdir: Path, start
     output("put", "k", "v", *at_c)
     assert "confirmed by a quorum" in do(save.replace("-d shared", "-d data/c"))
     assert do(compare).endswith("group orders: equal\n")
-    # So that all it has is known to it as well: the last thing it hears is no write.
+    # The read makes sure that c knows that all its entries are committed.
     output("get", "k", "--linearizable", *at_c)
     for node in nodes:
         node.end()

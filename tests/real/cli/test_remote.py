@@ -25,8 +25,8 @@ def node(address: str) -> Iterator[coord.Node]:
         yield node
 
 
-def test_a_command_killed_beside_a_member_keeps_its_lock(node: coord.Node, address: str) -> None:
-    """Its lease has to run out: what it had started may outlive it for a moment."""
+def test_a_killed_command_keeps_its_lock_even_on_a_members_machine(node: coord.Node, address: str) -> None:
+    """The lease must expire first, because the program may briefly outlive the command."""
     at = ("--endpoints", address, "--group", "orders")
     command = Process("lock", "run", "kept", *at, "--", "sh", "-c", "echo on; exec sleep 600")
     command.wait_for("on")

@@ -20,7 +20,7 @@ from real.cli.holding import Journal, ScriptedNode, is_gone, wait_until_gone
 from support.command_line import Process, environment, error_line, run
 from support.waiting import MAX_WAIT
 
-#: A lease that does not matter.
+#: A lease that does not expire during a test.
 LONG = (500.0, 1000.0)
 #: For a command that exits on SIGTERM. Even on a busy machine, it must start before SIGTERM and exit before SIGKILL.
 GRACEFUL = (1.0, 20.0)
@@ -41,7 +41,7 @@ def journal(workdir: Path) -> Journal:
 
 
 class Started:
-    """`coord lock run` of a command, which has begun."""
+    """A `coord lock run` whose command has started."""
 
     def __init__(
         self, node: ScriptedNode, journal: Journal, command: list[str], *options: str, lease: tuple[float, float]
@@ -53,9 +53,9 @@ class Started:
         self.command = journal.wait_for("start").pid
 
     def exit_code(self, node: ScriptedNode) -> int:
-        """After what it held was given back; by then nothing runs any more."""
+        """Expect the release of the lock, check that the command has exited, and return the exit code."""
         assert node.receive() == ["release"]
-        assert is_gone(self.command), "given back while the command runs"
+        assert is_gone(self.command), "the lock was released while the command was running"
         node.done()
         return self.process.wait()
 
@@ -102,7 +102,7 @@ def test_the_command_gets_the_grant_and_its_exit_code_is_returned(node: Scripted
     assert process.errors == ""
 
 
-def test_the_arguments_of_a_command_are_its_own(node: ScriptedNode) -> None:
+def test_arguments_after_the_separator_go_to_the_command(node: ScriptedNode) -> None:
     process = Process("lock", "run", *node.at, "x", "--timeout", "30", "--", "echo", "-o", "json", "--", "--shared")
     assert node.accept()["timeout"] == 30
     node.grant()
@@ -293,14 +293,16 @@ def test_a_signal_cancels_the_wait(node: ScriptedNode) -> None:
     assert process.wait() == 128 + signal.SIGINT
 
 
-def test_ctrl_z_stops_neither(node: ScriptedNode, journal: Journal, start: Start) -> None:
+def test_ctrl_z_pauses_neither_the_supervisor_nor_the_command(
+    node: ScriptedNode, journal: Journal, start: Start
+) -> None:
     started = start(journal.command(-1), lease=KILLED)
     started.process.process.send_signal(signal.SIGTSTP)
     assert started.exit_code(node) == 128 + signal.SIGKILL
     assert journal.last().at < node.ends_at
 
 
-#: The shell is our child, and what keeps the diary is the shell's.
+#: Runs the journal's program as the child of a shell, and so as a grandchild of the supervisor.
 NESTED = ["sh", "-c", '"$@" & wait', "sh"]
 
 
@@ -439,7 +441,7 @@ def test_malformed_hold_messages_are_errors(node: ScriptedNode, item: object) ->
         answered.result(MAX_WAIT)
 
 
-# Small parts.
+# The frame reader, the restart backoff and the lease file.
 
 
 def test_frames_in_pieces() -> None:
@@ -473,14 +475,14 @@ def test_promised_leases_survive_a_restart(workdir: Path) -> None:
     assert read_leases(str(workdir)) == pytest.approx((now + 200.0, now + 100.0))
     promises.write(now + 200.0, now - 1.0)
     assert read_leases(str(workdir)) == pytest.approx((now + 200.0, 0.0))
-    # No lease is as long, so this is none.
+    # No lease lasts this long, so the value is ignored.
     promises.write(now + 1000.0, 0.0)
     assert read_leases(str(workdir)) == nothing
     promises.write(now - 1.0, 0.0)
     assert read_leases(str(workdir)) == nothing
     promises.write(now + 200.0, now + 100.0)
     promises.close()
-    # What a process after that promises takes nothing back.
+    # A later process cannot shorten a stored lease.
     LeaseFile(str(workdir)).write(0.0, now + 150.0)
     assert read_leases(str(workdir)) == pytest.approx((now + 200.0, now + 150.0))
     path = workdir / "control.leases"

@@ -15,7 +15,7 @@ from real.cli.holding import CRASH, Journal, LeaseProxy, is_gone, lease_proxies
 from support.command_line import NAMES, Process, StartNode, Trio, error_line, parsed, run
 from support.waiting import until
 
-#: Short leases, yet with some time from SIGTERM to SIGKILL, and from that to the end, for a busy machine.
+#: Short leases, which still leave a busy machine time between SIGTERM, SIGKILL and the end of the lease.
 SHORT = "heartbeat=0.05 election_timeout=[0.3,0.6] session_ttl=3.0"
 
 Supervise = Callable[..., Process]
@@ -28,7 +28,7 @@ def journal(workdir: Path) -> Journal:
 
 @pytest.fixture
 def supervise() -> Iterator[Supervise]:
-    """Start `coord run-if-leader` with these arguments; whatever is left is killed at the end."""
+    """Start `coord run-if-leader`. Commands that are still running after the test are killed."""
     started: list[Process] = []
 
     def start(*arguments: str) -> Process:
@@ -56,7 +56,7 @@ def check_never_two_at_a_time(journal: Journal) -> None:
     for before, after in itertools.pairwise(order):
         last = [record for record in records if record.pid == before][-1]
         first = next(record for record in records if record.pid == after)
-        assert last.at < first.at, "two ran at a time"
+        assert last.at < first.at, "two commands ran at the same time"
         assert last.token < first.token
 
 
@@ -84,7 +84,7 @@ def test_the_second_candidate_takes_over_after_the_first(
     ended = journal.last(begun.pid)
     assert ended.what == "term"
     then = journal.wait_for("start", 2)
-    # Given back, not lost: there is nothing to wait for.
+    # The leadership was released, not lost, so there is no lock-delay.
     assert seen("leader", *at)["delayed_s"] == 0.0
     assert seen("leader", *at)["holders"][0]["token"] == then.token
     assert second.end() == 0
@@ -127,7 +127,7 @@ def test_invalid_arguments_are_rejected(at: tuple[str, str], option: tuple[str, 
     error_line(2, "run-if-leader", *at, *option, "--", "true")
 
 
-def test_a_node_that_comes_back_is_found_again(
+def test_the_command_reconnects_to_a_restarted_node(
     workdir: Path, start_node: StartNode, journal: Journal, supervise: Supervise
 ) -> None:
     at = ("--data-dir", str(workdir / "data"))
@@ -142,7 +142,7 @@ def test_a_node_that_comes_back_is_found_again(
     check_never_two_at_a_time(journal)
 
 
-# With three.
+# With three nodes.
 
 
 @pytest.fixture(scope="module")
@@ -172,7 +172,7 @@ def test_another_host_takes_over_after_the_command_of_the_first_has_ended(
         def owners() -> list[str]:
             return [holder["owner"] for holder in seen(election, *trio.at("c"))["holders"]]
 
-        until(lambda: owners() == ["b"], "c knows who leads")
+        until(lambda: owners() == ["b"], "c reports the new leader")
         trio.nodes["a"].process.send_signal(signal.SIGCONT)
         assert second.end() == 0
         assert first.end() == 0

@@ -33,7 +33,7 @@ from real.cli.recovered_groups import PEERS, Old, saved_file, token_of, wait_for
 from support.command_line import QUICK, Process, StartNode, Trio, error_line, output, parsed, run
 from support.waiting import until
 
-# What a new group takes over of an old one.
+# The state that a restored group inherits.
 
 
 def test_a_restore_ends_all_sessions_and_holds() -> None:
@@ -41,19 +41,19 @@ def test_a_restore_ends_all_sessions_and_holds() -> None:
     last = old.machine.applied_index
     cut = derive_initial_state(old.machine, 3, INDEX_GAP, commands.set_epoch(41))
     state = read_state(cut.chunks())
-    assert cut.index == last + INDEX_GAP + 3, "the leap, the epoch, the end of two sessions"
+    assert cut.index == last + INDEX_GAP + 3, "the gap, one entry for the epoch, and one for each ended session"
     assert not state.sessions.live
     assert set(state.sessions.ended) == {Old.A, Old.B}
-    # Its holder may still be at work, and has as long for that as it asked for.
+    # The old holder may still be working, so its lock-delay applies.
     copied = state.locks.copy()
     assert (copied.holds, copied.queues) == ([], [])
     assert [(name, owner) for name, _, _, _, owner in copied.delays] == [("job", "a")]
     assert state.store.get("mine") is None
     record = state.store.get("ours")
     assert record is not None
-    assert record.revision == 5, "what was not changed keeps its revision"
-    assert state.time == 7000, "cluster time stands still while there is no leader"
-    # Who asks for the changes since any revision so far is told that they are not known.
+    assert record.revision == 5, "an unchanged key must keep its revision"
+    assert state.time == 7000, "cluster time must not advance without a leader"
+    # A request for the changes since any earlier revision finds them compacted.
     new = Machine()
     new.install(state)
     assert new.compacted == cut.index
@@ -75,13 +75,13 @@ def test_every_later_token_is_higher(delay: int) -> None:
     assert hold.owner == "c"
     assert hold.token > before
     assert hold.token == (41 << EPOCH_SHIFT) + index + 3
-    # A write of the old group that comes late finds its session over.
+    # A late write from the old group is rejected, because its session has ended.
     answer = new.apply(index + 4, 9, later, commands.put(Old.A, 9, 0, "ours", b"\xc2"))
     assert answer is not None
     assert answer[2][0] == coord._consensus.machine.replies.SESSION_ENDED
 
 
-def test_a_new_group_is_the_same_wherever_it_is_made() -> None:
+def test_the_plan_of_a_restore_is_deterministic() -> None:
     def make(group: str = "g", peers: dict[str, str] = PEERS, attempt: int = 1, digest: str = "d") -> Any:
         state = read_state(Old().machine.capture().chunks())
         return plan_restore(digest, state, 8, 1, group, peers, attempt)
@@ -100,7 +100,7 @@ def test_a_new_group_is_the_same_wherever_it_is_made() -> None:
     ]
     assert len({each.meta.membership.group_number for each in different}) == len(different)
     assert [each.meta.index // INDEX_GAP for each in (make(), make(attempt=2), make(attempt=3))] == [1, 2, 3]
-    assert one.epoch in (initial_epoch(), initial_epoch() + 1), "the minute it was made in, and one"
+    assert one.epoch in (initial_epoch(), initial_epoch() + 1), "the epoch must be the current minute plus one"
 
 
 def test_a_restore_fails_if_no_higher_token_is_left() -> None:
@@ -146,7 +146,7 @@ def test_inspect_describes_the_backup(tmp_path: Path) -> None:
 
 
 def test_every_corruption_is_detected(tmp_path: Path) -> None:
-    """Every byte changed, and the end missing at every length: never read as another state, never a traceback."""
+    """Change each byte, and truncate at each length. Reading the file must always fail with a `CommandError`."""
     path = tmp_path / "saved"
     saved_file(path)
     whole = path.read_bytes()
@@ -185,7 +185,7 @@ def test_a_backup_is_written_atomically(tmp_path: Path) -> None:
 
     with pytest.raises(CommandError, match="went away"):
         write_file(str(path), saved, breaks())
-    assert path.read_bytes() == before, "an older file gave way to half of a new one"
+    assert path.read_bytes() == before, "a partial backup replaced the existing file"
     assert [each.name for each in tmp_path.iterdir()] == ["saved"]
     with pytest.raises(CommandError, match=r"cannot be written: Is a directory\. The backup failed"):
         write_file(str(tmp_path), saved, [])
@@ -202,15 +202,15 @@ def test_invalid_paths_and_files_are_rejected(tmp_path: Path) -> None:
     assert "contains no member's data" in said
 
 
-# Which group made of a file a member belongs to.
+# The restore history, which numbers the groups that are restored from one backup.
 
 
 def restore_history(path: Path, group: str = "g", digest: str = "d") -> RestoreHistory:
     return RestoreHistory.read(str(path), {"snapshot": digest, "group": group, "peers": PEERS}, required=True)
 
 
-def test_attempts_agree_on_hosts_that_do_the_same(tmp_path: Path) -> None:
-    """On one host for all members, or on three with a copy of the file each: the numbers are equal."""
+def test_attempt_numbers_agree_between_hosts(tmp_path: Path) -> None:
+    """The numbers are the same whether the members share one history file, or each host has its own."""
     for rounds, attempt in enumerate((1, 2, 3)):
         for name in PEERS:
             together = restore_history(tmp_path / "together")
@@ -220,17 +220,17 @@ def test_attempts_agree_on_hosts_that_do_the_same(tmp_path: Path) -> None:
             apart.add(attempt, name, 100 + attempt, required=True)
 
 
-def test_a_group_of_other_members_is_another_attempt(tmp_path: Path) -> None:
-    """Its tokens must be above those of the first as well."""
+def test_restoring_as_a_different_group_is_a_new_attempt(tmp_path: Path) -> None:
+    """The tokens of the second group must also be higher than those of the first."""
     path = tmp_path / "notes"
     restore_history(path).add(1, "a", 500, required=True)
     assert restore_history(path).attempt_for("b") == 1
     assert restore_history(path, group="h").attempt_for("b") == 2
     assert restore_history(path, digest="other").attempt_for("a") == 1
     restore_history(path, group="h").add(2, "b", 400, required=True)
-    # The first is not the newest any more: who comes late to it has to say so.
+    # The first attempt is no longer the newest, so a member that joins it late needs `--attempt`.
     assert restore_history(path).attempt_for("b") == 3
-    # A clock that was set back since does not bring lower tokens.
+    # The epoch increases even if the clock was set back.
     assert [restore_history(path).least_epoch(attempt) for attempt in (1, 2, 3)] == [0, 501, 501]
     assert restore_history(path, digest="other").least_epoch(3) == 0
 
@@ -241,7 +241,7 @@ def test_an_unreadable_restore_history(tmp_path: Path, content: str) -> None:
     path.write_text(content)
     with pytest.raises(CommandError, match=r"cannot be used: .* or pass --attempt \(1 if this backup was never"):
         restore_history(path)
-    # Whoever says the attempt needs no notes.
+    # With `--attempt`, the history is not needed.
     assert RestoreHistory.read(str(path), {"snapshot": "d"}, required=False).attempt_for("a") == 1
 
 
@@ -325,12 +325,12 @@ def test_save_and_restore_a_group_of_one(workdir: Path) -> None:
         node.config["k"] = "v"
         said = output("snapshot", "save", saved, "-d", directory)
         assert said.endswith("from member node (confirmed by a quorum)\n")
-        assert os.stat(saved).st_mode & 0o777 == 0o600, "the state is not for everybody"
+        assert os.stat(saved).st_mode & 0o777 == 0o600, "only the owner may read a backup"
         assert parsed("snapshot", "save", saved, "--local", "-d", directory)["group"] == "one"
         index = parsed("snapshot", "inspect", saved)["index"]
         tokens = [token(node)]
 
-    # Of the directory of one that does not run: nothing of it changes, and it runs on afterwards.
+    # A stopped member can be backed up too, and starts normally afterwards.
     stopped = str(workdir / "stopped")
     said = output("snapshot", "save", stopped, "-d", directory)
     assert said.endswith("from member node (stopped)\n")
@@ -339,7 +339,7 @@ def test_save_and_restore_a_group_of_one(workdir: Path) -> None:
     with Node(data_dir=directory, group="one", registry=None) as node:
         assert node.config["k"] == "v"
 
-    # Again and again from one file, within the same minute: tokens only ever grow, and never meet.
+    # Tokens keep increasing even if one file is restored several times within a minute.
     for name in ("first", "second", "third"):
         peers = {"n": f"ipc://{workdir}/{name}.sock"}
         output("snapshot", "restore", saved, "-d", str(workdir / name), "--name", "n", "--peers", f"n={peers['n']}")
@@ -351,7 +351,7 @@ def test_save_and_restore_a_group_of_one(workdir: Path) -> None:
 
 
 def test_a_new_group_of_three(workdir: Path, start_node: StartNode) -> None:
-    """Saved while they run, restored for each, and started: one group, which knows nobody of the old one."""
+    """A backup of a running group is restored on three members. They form a group that is separate from the old one."""
     old = Trio(workdir, start_node, QUICK)
     old.start("a", "b", "c")
     wait_for_leader(*old.at("a"))
@@ -375,12 +375,12 @@ def test_a_new_group_of_three(workdir: Path, start_node: StartNode) -> None:
     agreed = [{key: row[key] for key in ("attempt", "group", "group_number", "index", "state_hash")} for row in rows]
     assert agreed[0] == agreed[1] == agreed[2]
     files = [Path(new.path(name), f"snapshot-{agreed[0]['index']:020d}").read_bytes() for name in ("a", "b", "c")]
-    assert files[0] == files[1] == files[2], "they do not begin with the same bytes"
+    assert files[0] == files[1] == files[2], "the members have different initial snapshots"
 
-    # One of the old group still runs, under the name and at the address that the new c will have.
+    # A member of the old group is still running, with the name and the address of the new c.
     new.start("a", "b")
     wait_for_leader(*new.at("a"))
-    until(lambda: run("leader", *old.at("c")).returncode == NO_QUORUM, "it notices that it is alone")
+    until(lambda: run("leader", *old.at("c")).returncode == NO_QUORUM, "the old c has lost its quorum")
     old.nodes["c"].end()
     new.start("c")
     assert output("ls", *new.at("b")).split() == sorted(f"k{number}" for number in range(20))
@@ -388,9 +388,9 @@ def test_a_new_group_of_three(workdir: Path, start_node: StartNode) -> None:
     assert token_of("job", *new.at("c")) > before
     assert parsed("hash", *(part for name in ("a", "b", "c") for part in new.at(name)))["verdict"] == "equal"
 
-    # The lock that was held is free, once its holder must have stopped.
+    # The lock that was held in the backup is granted again after its lock-delay.
     assert token_of("kept", *new.at("a")) > before
-    # Who followed the old group is told that it has missed something, not kept waiting.
+    # A watch from a revision of the old group fails instead of waiting.
     for revision in (5, newest, newest + 1000):
         said = error_line(FAILED, "watch", "--from-revision", str(revision), *new.at("b"))
         assert "are no longer available" in said
@@ -400,7 +400,7 @@ def test_a_new_group_of_three(workdir: Path, start_node: StartNode) -> None:
 
 
 def test_members_restored_at_different_times_get_different_terms(workdir: Path) -> None:
-    """Members made in different minutes differ in one entry that is not committed; nothing of that is left over."""
+    """Members restored in different minutes differ in one uncommitted entry, whose term lets Raft resolve that."""
     saved = str(workdir / "saved")
     saved_file(Path(saved))
     peers = ",".join(f"{name}=ipc://{workdir}/{name}.sock" for name in PEERS)
@@ -417,9 +417,9 @@ def test_members_restored_at_different_times_get_different_terms(workdir: Path) 
         assert stopped.snapshot is not None
         assert stopped.commit == stopped.snapshot.index == batch.first - 1
         assert stopped.hard_state.vote == ""
-        assert stopped.hard_state.term > max(terms.values()), "an election could be in a term that has an entry"
+        assert stopped.hard_state.term > max(terms.values()), "an election could reuse the term of an existing entry"
         stopped.close()
-    assert len(set(terms.values())) == 3, "two entries of one place would be taken for the same"
+    assert len(set(terms.values())) == 3, "Raft would treat different entries with the same index and term as equal"
     assert list(epochs.values()) == [1_000_001, 1_000_002, 1_000_003]
 
 
@@ -442,7 +442,7 @@ def test_invalid_restores_are_rejected(workdir: Path) -> None:
     assert "is not empty: it contains 'precious'. Nothing was changed" in said
     assert os.listdir(directory) == ["precious"]
     os.unlink(f"{directory}/precious")
-    assert not os.path.exists(saved + HISTORY_SUFFIX), "what was refused counts as an attempt"
+    assert not os.path.exists(saved + HISTORY_SUFFIX), "a rejected restore was recorded as an attempt"
     output(*arguments, "--name", "a", "--peers", peers)
     said = error_line(USAGE, *arguments, "--name", "a", "--peers", peers)
     assert "already contains a member's data. Nothing was changed" in said
@@ -463,7 +463,7 @@ def test_save_needs_a_quorum_unless_local(workdir: Path, start_node: StartNode) 
     output("put", "k", "v", *group.at("a"))
     group.nodes["b"].end(9)
     saved = str(workdir / "saved")
-    until(lambda: run("leader", *group.at("a")).returncode == NO_QUORUM, "it has noticed")
+    until(lambda: run("leader", *group.at("a")).returncode == NO_QUORUM, "a has lost its quorum")
     code = run("snapshot", "save", saved, "--timeout", "0.2", *group.at("a")).returncode
     assert code == NO_QUORUM
     assert not os.path.exists(saved)
@@ -471,8 +471,8 @@ def test_save_needs_a_quorum_unless_local(workdir: Path, start_node: StartNode) 
     assert parsed("snapshot", "inspect", saved)["keys"] == 1
 
 
-def test_a_large_state_passes_while_others_write(workdir: Path) -> None:
-    """Many frames, values as large as they may be; and the file is of one moment."""
+def test_a_large_state_is_saved_during_writes(workdir: Path) -> None:
+    """The values are close to the size limit, so the backup needs many frames."""
     directory, saved = str(workdir / "data"), str(workdir / "saved")
     options = coord.Options(max_value_bytes=900_000, max_transaction_bytes=1_000_000)
     over = threading.Event()
@@ -497,7 +497,7 @@ def test_a_large_state_passes_while_others_write(workdir: Path) -> None:
 
 
 def test_the_digest_covers_the_metadata(tmp_path: Path) -> None:
-    """Two files of different states never found the same group."""
+    """Backups of different states must never bootstrap the same group."""
     saved = saved_file(tmp_path / "saved")
     changed: list[Callable[[BackupMetadata], BackupMetadata]] = [
         lambda one: replace(one, index=one.index + 1),

@@ -17,13 +17,13 @@ from support.waiting import until
 
 @pytest.fixture(scope="module")
 def shared(shared_workdir: Path, start_shared_node: StartNode) -> Trio:
-    # Whether a member lives is known after a whole election timeout.
+    # A dead member is detected only after a whole election timeout.
     return Trio(shared_workdir, start_shared_node, QUICK)
 
 
 @pytest.fixture
 def trio(shared: Trio) -> Trio:
-    """All three, whomever the test before has ended."""
+    """The shared group, after restarting any node that an earlier test has stopped."""
     shared.start(*(name for name in NAMES if not shared.runs(name)))
     return shared
 
@@ -44,13 +44,13 @@ def test_watch_redraws_in_place_and_survives_a_failover(trio: Trio, terminal: St
     trio.nodes[first].end(signal.SIGKILL)
 
     def is_over(lines: list[str]) -> bool:
-        # Below the table is what is wrong: of this one alone, once nobody else is late.
+        # Errors appear below the table. Wait until the killed node is the only one with an error.
         wrong = [line for line in lines if "(retrying)" in line]
         said = len(wrong) == 1 and f"ipc://{trio.path(first)}/control.sock" in wrong[0]
         return said and leader_of(lines) not in ("", first) and row_of(lines, first)[3] == "NO"
 
     lines = watch.wait_for(is_over)
-    # One table, however often it was drawn.
+    # Each redraw replaces the previous table.
     assert [line.split()[:2] for line in lines].count(["NAME", "ROLE"]) == 1
 
     trio.start(first)
@@ -62,7 +62,7 @@ def test_watch_redraws_in_place_and_survives_a_failover(trio: Trio, terminal: St
     watch.press(CTRL_C)
     assert watch.wait() == 0
     assert "Traceback" not in watch.shown
-    # The cursor is given back, and nothing hides it again.
+    # The cursor is visible at the end.
     assert watch.shown.rindex("\x1b[?25h") > watch.shown.rindex("\x1b[?25l")
 
 
@@ -71,14 +71,14 @@ def test_watch_survives_a_restart_of_its_only_node(workdir: Path, terminal: Star
     with coord.Node(data_dir=workdir / "data", registry=None):
         watch = terminal("status", "-w", "--interval", "0.1", *at)
         watch.wait_for(lambda lines: row_of(lines, "node")[2] == "1")
-    # What was known last still stands there.
+    # The last known status stays on the screen.
     watch.wait_for(lambda lines: "(retrying)" in str(lines) and row_of(lines, "node")[1] == "leader")
     with coord.Node(data_dir=workdir / "data", registry=None):
         watch.wait_for(lambda lines: "(retrying)" not in str(lines) and row_of(lines, "node")[2] == "2")
 
 
 def test_a_paused_node_does_not_block_the_others(trio: Trio) -> None:
-    # Each has so long to answer: who runs is in time, however busy this machine is.
+    # The interval is also each node's timeout. It must be long enough for a running node on a busy machine.
     watch = Process("status", "-w", "--interval", "0.5", "-o", "json", *trio.at("a", "b"))
     watch.wait_for('"name": "b"')
     trio.nodes["b"].process.pause()
@@ -109,7 +109,7 @@ def test_a_stopped_node_does_not_hide_the_others(trio: Trio) -> None:
 
 @pytest.fixture(scope="module")
 def at(shared_workdir: Path) -> Iterator[tuple[str, str]]:
-    """The arguments that name a member of this process."""
+    """The arguments that select a member in this process."""
     with coord.Node(data_dir=shared_workdir / "alone", registry=None):
         yield "-d", str(shared_workdir / "alone")
 
@@ -126,7 +126,7 @@ def test_without_a_terminal_each_table_is_printed(at: tuple[str, str]) -> None:
 @pytest.mark.parametrize(
     ("more", "coloured"), [({}, True), ({"NO_COLOR": "1"}, False), ({"TERM": "dumb"}, False)], ids=str
 )
-def test_colours_are_for_terminals_that_want_them(
+def test_colours_depend_on_no_color_and_term(
     at: tuple[str, str], terminal: StartTerminal, more: dict[str, str], coloured: bool
 ) -> None:
     shown = terminal("status", *at, **more)

@@ -1,4 +1,4 @@
-"""In PostgreSQL and etcd, a command that only reads changes nothing, and one that creates a group says so."""
+"""In PostgreSQL and etcd, a read-only command changes nothing, and a command that creates a group reports it."""
 
 import subprocess
 import sys

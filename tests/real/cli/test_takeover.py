@@ -132,7 +132,7 @@ def test_watch_sends_the_initial_keys_that_the_previous_member_did_not(app):
         assert next(events)["key"] == "k"
 
 
-def test_a_command_is_no_worker_that_would_take_over(workdir):
+def test_a_command_does_not_count_as_a_worker_that_can_take_over(workdir):
     with ExitStack() as stack:
         stack.callback(liveness.LivenessLock(str(workdir), "1").release)
         assert takeover.has_live_worker(str(workdir))
@@ -140,7 +140,7 @@ def test_a_command_is_no_worker_that_would_take_over(workdir):
         assert not takeover.has_live_worker(str(workdir))
 
 
-def test_a_failure_to_open_does_not_invent_a_worker(workdir):
+def test_an_unopenable_liveness_lock_does_not_count_as_held(workdir):
     (workdir / "file").touch()
     assert not liveness.is_locked(str(workdir / "file"), "1")
 

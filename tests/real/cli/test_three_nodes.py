@@ -20,7 +20,7 @@ def shared(shared_workdir: Path, start_shared_node: StartNode) -> Trio:
 
 @pytest.fixture
 def trio(shared: Trio) -> Trio:
-    """All three, whomever the test before has ended."""
+    """The shared group, after restarting any node that an earlier test has stopped."""
     shared.start(*(name for name in NAMES if not shared.runs(name)))
     return shared
 
@@ -36,7 +36,7 @@ def test_one_group_through_all_its_members(trio: Trio) -> None:
     for name in NAMES:
         assert output("get", "k/1", "--linearizable", *trio.at(name)) == "written through a follower\n"
 
-    # No user writes, but members may still be opening their sessions: asked until all are at one index, with one hash.
+    # The members may still be opening their sessions, so poll until all have the same index and hash.
     rows: dict[str, list[str]] = {}
 
     def settled() -> bool:
@@ -63,7 +63,7 @@ def test_an_unacknowledged_write_has_an_unknown_outcome(trio: Trio) -> None:
     leader = trio.leader()
     followers = trio.without(leader)
     for name in followers:
-        # Stopped, not ended: to the leader they are merely slow.
+        # Paused, not killed, so the leader sees them as slow.
         trio.nodes[name].process.pause()
     try:
         done = run("put", "k", "v", "--timeout", "0.2", *trio.at(leader))
@@ -95,7 +95,7 @@ def test_leadership_is_handed_over(trio: Trio) -> None:
     )
     assert output("transfer", follower, *trio.at(leader)) == f"{follower} is the leader\n"
     assert trio.leader() == follower
-    # Whoever sees its own write has seen the first entry of the new leader, too.
+    # After its own write, the old leader has also applied the new leader's first entry.
     output("put", "k", "v", *trio.at(leader))
     *earlier, (term, new, why) = history(trio, leader)
     assert earlier == before
@@ -108,14 +108,14 @@ def test_leadership_is_handed_over(trio: Trio) -> None:
     assert header.split() == ["SINCE", "TERM", "LEADER", "WHY"]
     assert rows[0].split()[2:] == [str(before[0][0]), before[0][1], "-"]
     assert rows[-1].endswith(f"  {follower}       {leader} handed leadership over")
-    # Being stopped it hands over too, and the others need not wait for a timeout.
+    # A leader that is stopped also transfers its leadership, so the others do not wait for an election timeout.
     assert trio.nodes[follower].end() == 0
     assert trio.nodes[follower].lines[-1] == f"{follower} has stopped"
     assert trio.leader(*trio.without(follower)) != follower
 
 
 def test_without_a_quorum_and_back(workdir: Path, start_node: StartNode) -> None:
-    # Who comes back waits for a whole election timeout.
+    # A restarted member waits for a whole election timeout.
     trio = Trio(workdir, start_node, QUICK)
     trio.start(*NAMES)
     leader = trio.leader()
@@ -124,7 +124,7 @@ def test_without_a_quorum_and_back(workdir: Path, start_node: StartNode) -> None
     output("get", "k", "--linearizable", *trio.at(survivor))
     for name in (leader, other):
         assert trio.nodes[name].end(signal.SIGKILL) == -signal.SIGKILL
-    until(lambda: trio.status(survivor)["leader"] is None, "it knows that there is no leader")
+    until(lambda: trio.status(survivor)["leader"] is None, "the survivor reports no leader")
 
     assert "has no known leader" in error_line(3, "get", "k", "--linearizable", "--timeout", "0.2", *trio.at(survivor))
     assert "the request had no effect" in error_line(3, "put", "k", "lost", "--timeout", "0.2", *trio.at(survivor))
@@ -132,7 +132,7 @@ def test_without_a_quorum_and_back(workdir: Path, start_node: StartNode) -> None
     assert "It does not know of a leader" in error_line(4, "transfer", *trio.at(survivor))
     status = output("status", *trio.at(survivor))
     assert status.startswith("quorum: ") and "quorum NO" in status
-    # Its own copy is there to read all the same.
+    # The local copy can still be read.
     assert output("get", "k", *trio.at(survivor)) == "kept\n"
     until(lambda: "may be outdated" in run("get", "k", *trio.at(survivor)).stderr, "a warning", interval=0.5)
     # A restarted member does not know the age of its data.

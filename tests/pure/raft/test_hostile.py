@@ -184,7 +184,7 @@ def test_an_unknown_peer_changes_nothing(message: Message) -> None:
     member = Member("a", "abc").lead()
     before = (member.core.term, member.core.role, member.core.commit, member.core.log.last_index)
     sent = member.receive("x", message)
-    assert [type(send.message) for send in sent] == [] if isinstance(message, Unknown) else [Unknown]
+    assert [type(send.message) for send in sent] == ([] if isinstance(message, Unknown) else [Unknown])
     assert (member.core.term, member.core.role, member.core.commit, member.core.log.last_index) == before
 
 

@@ -4,7 +4,6 @@ import os
 import re
 import shlex
 import shutil
-import signal
 import subprocess
 import sys
 
@@ -12,8 +11,9 @@ import pytest
 
 import coord
 from real.health.daemon_programs import PAGE, PROGRAM, PROGRAMS
-from real.health.hosts import SECRET, Processes, get
+from real.health.hosts import get
 from support.command_line import parsed, run
+from support.harness import SECRET
 from support.node_group import STEADY
 from support.pages import blocks, read
 from support.ports import free_port
@@ -33,9 +33,12 @@ HAPROXY = shutil.which("haproxy", path=f"{os.environ['PATH']}{os.pathsep}/usr/sb
 IPS = {"web-1": "10.0.0.1", "web-2": "10.0.0.2", "witness": "10.0.0.3"}
 
 
-class Machines(Processes):
-    def __init__(self):
-        super().__init__()
+class GuideHosts:
+    """The guide's three hosts, with loopback addresses and temporary directories instead of the printed ones."""
+
+    def __init__(self, harness):
+        self._harness = harness
+        self.hosts = {name: harness.host(name) for name in IPS}
         self.addresses = {name: f"127.0.0.1:{free_port()}" for name in IPS}
         self.metrics = {name: free_port() for name in IPS}
         self.front = free_port()
@@ -44,17 +47,16 @@ class Machines(Processes):
         for other, ip in IPS.items():
             text = text.replace(f"{ip}:7400", self.addresses[other])
         text = text.replace("0.0.0.0:7400", self.addresses[name]).replace("0.0.0.0:9464", str(self.metrics[name]))
-        text = text.replace("/var/lib/alerts", str(self.directory / name)).replace("%H", name)
+        text = text.replace("/var/lib/alerts", str(self.hosts[name].data_dir)).replace("%H", name)
         return text.replace("the-last-line-of-alerts.key", SECRET)
 
     def start_service(self, name, environment_file=VARIABLES):
         settings = self.localized(f"{unit_value('Environment')} {environment_file}", name)
         arguments = ("-m", "coord", "node") if name == "witness" else ("-c", PROGRAM)
-        with (self.directory / f"{name}.out").open("w") as out:
-            return self.start(*arguments, stdout=out, **dict(one.split("=", 1) for one in settings.split()))
+        return self.hosts[name].start(*arguments, forked=True, **dict(one.split("=", 1) for one in settings.split()))
 
     def has_worked(self, name):
-        return "sends the alerts" in (self.directory / f"{name}.out").read_text()
+        return "sends the alerts" in self.hosts[name].programs[-1].output
 
     def run(self, block):
         for line in self.localized(block, "web-1").splitlines():
@@ -71,9 +73,10 @@ class Machines(Processes):
             config += f"frontend {name}\n bind {address}\n mode http\n timeout client 30s\n"
             config += f" http-request return content-type text/plain string {name}\n"
         assert "10.0.0." not in config
-        path = self.directory / "haproxy.cfg"
+        path = self._harness.directory / "haproxy.cfg"
         path.write_text(f"global\n maxconn 100\n{config}")
-        self.own(subprocess.Popen([HAPROXY, "-db", "-f", path]))
+        haproxy = self._harness.enter_context(subprocess.Popen([HAPROXY, "-db", "-f", path]))
+        self._harness.callback(haproxy.kill)
 
     def await_route(self, name):
         until(
@@ -87,27 +90,25 @@ def unit_value(key):
 
 
 @pytest.mark.skipif(HAPROXY is None, reason="needs Debian's package haproxy")
-def test_haproxy_follows_the_leader_through_a_transfer_and_a_kill():
-    with Machines() as machines:
-        alone = machines.start_service("web-1", "")
-        until(lambda: machines.has_worked("web-1"))
-        alone.send_signal(signal.SIGTERM)
-        assert alone.wait(MAX_WAIT) == int(unit_value("SuccessExitStatus"))
+def test_haproxy_follows_the_leader_through_a_transfer_and_a_kill(harness):
+    machines = GuideHosts(harness)
+    alone = machines.start_service("web-1", "")
+    until(lambda: machines.has_worked("web-1"))
+    assert alone.terminate() == int(unit_value("SuccessExitStatus"))
 
-        services = {name: machines.start_service(name) for name in IPS}
-        until(lambda: machines.has_worked("web-1"))
-        machines.run(ADD)
-        machines.start_haproxy()
-        machines.await_route("web-1")
+    services = {name: machines.start_service(name) for name in IPS}
+    until(lambda: machines.has_worked("web-1"))
+    machines.run(ADD)
+    machines.start_haproxy()
+    machines.await_route("web-1")
 
-        until(lambda: "web-2" in run("election", "ls", "-d", str(machines.directory / "web-1")).stdout)
-        machines.run(TRANSFER)
-        machines.await_route("web-2")
+    until(lambda: "web-2" in run("election", "ls", "-d", str(machines.hosts["web-1"].data_dir)).stdout)
+    machines.run(TRANSFER)
+    machines.await_route("web-2")
 
-        services["web-2"].send_signal(signal.SIGKILL)
-        services["web-2"].wait()
-        machines.start_service("web-2")  # as systemd does
-        machines.await_route("web-1")
+    services["web-2"].kill()
+    machines.start_service("web-2")  # as systemd does
+    machines.await_route("web-1")
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="needs Debian's package systemd")
@@ -118,32 +119,32 @@ def test_systemd_accepts_the_unit(tmp_path):
     assert path.name not in done.stderr
 
 
-def test_the_log_and_the_doctor_warn_about_two_hosts(caplog):
+def test_the_log_and_the_doctor_warn_about_two_hosts(harness, caplog):
     peers = {name: f"tcp://127.0.0.1:{free_port()}" for name in "ab"}
-    with Processes() as processes:
-        data_dir = str(processes.directory / "a")
-        with coord.Node("a", bind=peers["a"], peers=peers, data_dir=data_dir, registry=None):
-            until(lambda: "worse than one" in caplog.text)
-            printed = " ".join(run("doctor", "--seconds", "0.2", "-d", data_dir).stdout.split())
+    data_dir = str(harness.directory / "a")
+    with coord.Node("a", bind=peers["a"], peers=peers, data_dir=data_dir, registry=None):
+        until(lambda: "worse than one" in caplog.text)
+        printed = " ".join(run("doctor", "--seconds", "0.2", "-d", data_dir).stdout.split())
     for phrase in "worse than one", "`coord node` as a witness", "PostgreSQL":
         assert phrase in caplog.text
         assert phrase in printed
 
 
 @pytest.fixture
-def machine():
+def machine(harness):
     """A machine whose member runs in the test's process, so that it outlives the daemons."""
-    with Processes() as processes, coord.open(data_dir=processes.directory, options=STEADY, registry=None) as here:
+    (host,) = harness.deploy("one_machine")
+    with coord.open(data_dir=host.data_dir, options=STEADY, registry=None) as here:
         here.wait_ready(MAX_WAIT)
-        yield processes
+        yield host
 
 
 def start_daemon(machine, program):
-    return machine.start("-c", program, COORD_DATA_DIR=str(machine.directory))
+    return machine.start("-c", program, forked=True)
 
 
 def participants(machine):
-    rows = parsed("election", "ls", "-d", str(machine.directory))
+    rows = parsed("election", "ls", "-d", str(machine.data_dir))
     return sum(bool(row["leader"]) + len(row["candidates"]) for row in rows)
 
 
@@ -154,16 +155,15 @@ def test_sigterm_ends_the_standby_and_the_leader(machine, style):
         daemons.append(start_daemon(machine, PROGRAMS[style]))
         until(lambda: participants(machine) == len(daemons))
     for daemon in reversed(daemons):
-        daemon.send_signal(signal.SIGTERM)
-        assert daemon.wait(MAX_WAIT) == (143 if style == "plain" else 0)
+        assert daemon.terminate() == (143 if style == "plain" else 0)
 
 
 @pytest.mark.parametrize("style", ["plain", "asyncio"])
 def test_a_loop_that_returns_ends_the_program(machine, style):
-    assert start_daemon(machine, PROGRAMS[style].replace("print(", "return print(")).wait(MAX_WAIT) == 0
+    start_daemon(machine, PROGRAMS[style].replace("print(", "return print(")).wait(code=0)
 
 
 @pytest.mark.parametrize("style", slow("plain", "asyncio"))
 def test_a_loop_that_hangs_is_aborted(machine, style):
     program = PROGRAMS[style].replace("print(", "time.sleep(600); print(").replace("+ 30", "+ 0")
-    assert start_daemon(machine, program).wait(LONG_WAIT) == 70
+    start_daemon(machine, program).wait(code=70)

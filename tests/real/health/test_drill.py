@@ -2,7 +2,6 @@
 
 import json
 import shutil
-import tempfile
 from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
@@ -10,7 +9,8 @@ from typing import NamedTuple
 import pytest
 
 from coord._reporting import work_problems as work
-from real.health.hosts import NAMES, SECRET, Hosts
+from real.health.hosts import NAMES, DrillHosts
+from support.harness import SECRET
 from support.ports import free_port
 from support.slow import slow
 from support.waiting import LONG_WAIT, until
@@ -35,7 +35,7 @@ def nothing(hosts):
 
 def empty_disk(hosts):
     hosts.kill("web-3")
-    shutil.rmtree(hosts.directory / "web-3")
+    shutil.rmtree(hosts.data_dir("web-3"))
     hosts.start("web-3")
 
 
@@ -45,7 +45,7 @@ def replace_member(hosts):
 
 def move_to_new_address(hosts):
     hosts.kill("web-3")
-    shutil.rmtree(hosts.directory / "web-3")
+    shutil.rmtree(hosts.data_dir("web-3"))
     hosts.addresses["web-3"] = f"tcp://127.0.0.1:{free_port()}"
     replace_member(hosts)
     hosts.start("web-3", COORD_JOIN="1")
@@ -59,7 +59,7 @@ def fill_disk(hosts):
         return leader == "web-1"
 
     until(web_1_leads)
-    hosts.file("web-3", "full").touch()
+    hosts.marker("web-3", "full").touch()
     for _ in range(80):  # the log has reserved some space
         until(lambda: not hosts.command("web-1", "put", "key", "x" * 60_000).returncode)
 
@@ -72,13 +72,13 @@ def fill_disk_and_stop_other(hosts):
 
 
 def free_disk(hosts):
-    hosts.file("web-3", "full").unlink()
+    hosts.marker("web-3", "full").unlink()
 
 
 def deploy(hosts, has_hook):
     """Restart the hosts as the manual describes."""
     for name in NAMES:
-        (Path.unlink if has_hook else Path.touch)(hosts.file(name, "hookless"))
+        (Path.unlink if has_hook else Path.touch)(hosts.marker(name, "hookless"))
         assert hosts.command(name, "member", "ok-to-stop", name, "--wait", "2m").returncode == 0
         hosts.restart(name)
 
@@ -113,8 +113,8 @@ DRILL = {
         "Check that its workers are running",
     ),
     "hung holder": Event(
-        lambda hosts: hosts.file("web-3", "hang").touch(),
-        lambda hosts: hosts.file("web-3", "hang").unlink(),
+        lambda hosts: hosts.marker("web-3", "hang").touch(),
+        lambda hosts: hosts.marker("web-3", "hang").unlink(),
         {"lock wait: billing"},
         1,
         "coord lock release",
@@ -193,31 +193,31 @@ def check_client(hosts, event):
 
 @pytest.mark.parametrize("thresholds", ["short", *slow("default")])
 @pytest.mark.parametrize("title", [*IN_CI, *slow(*(name for name in DRILL if name not in IN_CI))])
-def test_every_route_reports_the_event_until_it_is_repaired(title, thresholds, monkeypatch):
+def test_every_route_reports_the_event_until_it_is_repaired(harness, title, thresholds, monkeypatch):
     event = DRILL[title]
-    if thresholds == "short":  # as in host.py, for the commands that are clients
+    if thresholds == "short":  # as in drill_daemon.py, for the commands that are clients
         monkeypatch.setattr(work, "LONG_WAIT_SECONDS", 3.0)
         monkeypatch.setattr(work, "VACANT_SECONDS", 1.0)
-    with tempfile.TemporaryDirectory(prefix="coord-", dir="/tmp") as path, Hosts(Path(path), thresholds) as hosts:
+    hosts = DrillHosts(harness, thresholds)
 
-        def start_all():
-            for name in set(NAMES) - hosts.running.keys():
-                hosts.start(name)
-            for name in NAMES:
-                check_listings(hosts, name, HEALTHY)
-
-        start_all()
-        for name in NAMES:
-            until(lambda name=name: all(member["incarnation"] for member in hosts.status(name)["members"]))
-            until(lambda name=name: "coord_election_has_leader{" in hosts.get(name, "metrics")[1])
-        event.cause(hosts)
-        for name in hosts.running:
-            check_listings(hosts, name, event)
-        for name in hosts.running:
-            check_commands(hosts, name, event)
+    def start_all():
         for name in set(NAMES) - hosts.running.keys():
-            doctor = hosts.command(name, "doctor", "--seconds", "0.1")
-            assert doctor.returncode == 1 and f"member {name!r} is not running" in doctor.stdout
-        check_client(hosts, event)
-        event.repair(hosts)
-        start_all()
+            hosts.start(name)
+        for name in NAMES:
+            check_listings(hosts, name, HEALTHY)
+
+    start_all()
+    for name in NAMES:
+        until(lambda name=name: all(member["incarnation"] for member in hosts.status(name)["members"]))
+        until(lambda name=name: "coord_election_has_leader{" in hosts.get(name, "metrics")[1])
+    event.cause(hosts)
+    for name in hosts.running:
+        check_listings(hosts, name, event)
+    for name in hosts.running:
+        check_commands(hosts, name, event)
+    for name in set(NAMES) - hosts.running.keys():
+        doctor = hosts.command(name, "doctor", "--seconds", "0.1")
+        assert doctor.returncode == 1 and f"member {name!r} is not running" in doctor.stdout
+    check_client(hosts, event)
+    event.repair(hosts)
+    start_all()

@@ -3,17 +3,14 @@
 import asyncio
 import signal
 from contextlib import closing
-from urllib.parse import quote
+from urllib.parse import quote, urlsplit
 
 import pytest
 
 import coord
 from coord.metrics import http
-from real.health.hosts import Processes, get
-from support.databases import Postgres
-from support.etcd_servers import Etcd
+from real.health.hosts import get
 from support.ports import free_port
-from support.postgres_fixtures import postgres_template  # noqa: F401
 from support.tcp_proxy import TcpProxy
 from support.waiting import MAX_WAIT, until
 
@@ -30,63 +27,45 @@ here.wait()
 COMMAND = "-m", "coord", "run-if-leader", "--election", ELECTION, "--", "sleep", "600"
 
 
-@pytest.fixture
-def processes():
-    with Processes() as processes:
-        yield processes
-
-
 def check(host):
-    return get(host["COORD_METRICS"], f"elected/{quote(ELECTION)}")
+    return get(host.variables["COORD_METRICS"], f"elected/{quote(ELECTION)}")
 
 
-def deploy(backend, processes, request):
-    """Return the variables of two hosts, and the proxies that carry all traffic of the first host."""
+def deploy(harness, backend):
+    """Return two hosts, and the proxies that carry all traffic of the first host."""
     proxies = []
 
-    def proxied(port):
-        proxies.append(processes.enter_context(closing(TcpProxy(port))))
-        return proxies[-1].port
+    def proxied(address):
+        port = urlsplit(address).port
+        proxies.append(harness.enter_context(closing(TcpProxy(port))))
+        return address.replace(f":{port}", f":{proxies[-1].port}")
 
     if backend == "members":
-        ports = {name: free_port() for name in "ab"}
-        peers = ",".join(f"{name}=tcp://127.0.0.1:{proxied(port)}" for name, port in ports.items())
-        hosts = [
-            {
-                "COORD_NAME": name,
-                "COORD_PEERS": peers,
-                "COORD_BIND": f"tcp://127.0.0.1:{port}",
-                "COORD_DATA_DIR": str(processes.directory / name),
-            }
-            for name, port in ports.items()
-        ]
+        addresses = {name: f"tcp://127.0.0.1:{free_port()}" for name in "ab"}
+        peers = ",".join(f"{name}={proxied(address)}" for name, address in addresses.items())
+        hosts = [harness.host(name, COORD_NAME=name, COORD_PEERS=peers, COORD_BIND=addresses[name]) for name in "ab"]
+        for host in hosts:
+            host.variables["COORD_DATA_DIR"] = host.data_dir
     else:
-        if backend == "etcd":
-            port = int(processes.enter_context(Etcd()).servers[0].address.rpartition(":")[2])
-            url = "etcd://127.0.0.1:{}"
-        else:
-            port = processes.enter_context(Postgres(template=request.getfixturevalue("postgres_template"))).port
-            url = "postgresql://app@127.0.0.1:{}/one"
         # The names are equal, as when the application's code sets them.
-        hosts = [{"COORD_NAME": "web", "COORD_ENDPOINTS": url.format(one)} for one in (proxied(port), port)]
-    for number, host in enumerate(hosts):
-        temporary = processes.directory / str(number)
-        temporary.mkdir()
-        host.update(COORD_METRICS=str(free_port()), TMPDIR=str(temporary))
+        hosts = harness.deploy(backend, clients=2, COORD_NAME="web")
+        hosts[0].variables["COORD_ENDPOINTS"] = proxied(hosts[0].variables["COORD_ENDPOINTS"])
+    for host in hosts:
+        host.variables["COORD_METRICS"] = free_port()
     return hosts, proxies
 
 
 @pytest.mark.parametrize("backend", ["members", "postgresql", "etcd"])
-def test_only_the_host_of_a_confirmed_leader_passes(backend, processes, request):
-    (first, second), proxies = deploy(backend, processes, request)
+def test_only_the_host_of_a_confirmed_leader_passes(harness, backend):
+    (first, second), proxies = deploy(harness, backend)
     # These processes take the ports, so the leaders are always other processes.
     for host in first, second:
-        processes.start("-c", IDLE, **host)
+        host.start("-c", IDLE, forked=True)
     until(lambda: check(first) == check(second) == (503, f"election {ELECTION!r} has no leader\n"))
 
-    command = processes.start(*COMMAND, **second)
+    command = second.start(*COMMAND, forked=True)
     until(lambda: check(second) == (200, "ok\n"), "the command leads")
-    processes.start("-c", HOOK, **first)
+    first.start("-c", HOOK, forked=True)
     until(lambda: "is not running on this host" in check(first)[1])
 
     command.send_signal(signal.SIGTERM)
@@ -98,13 +77,14 @@ def test_only_the_host_of_a_confirmed_leader_passes(backend, processes, request)
     assert check(first)[0] == 503
 
 
-def test_a_killed_command_fails_the_check_while_it_still_has_the_lock(processes):
-    host = {"COORD_DATA_DIR": str(processes.directory / "data"), "COORD_METRICS": str(free_port())}
-    with coord.open(data_dir=host["COORD_DATA_DIR"], metrics=host["COORD_METRICS"], registry=None):
-        command = processes.start(*COMMAND, **host)
+def test_a_killed_command_fails_the_check_while_it_still_has_the_lock(harness):
+    port = str(free_port())
+    (host,) = harness.deploy("one_machine", COORD_METRICS=port)
+    with coord.open(data_dir=host.data_dir, metrics=port, registry=None):
+        command = host.start(*COMMAND, forked=True)
         until(lambda: check(host)[0] == 200)
         command.send_signal(signal.SIGKILL)
-        command.wait()
+        command.wait(None)
         assert check(host)[0] == 503
 
 

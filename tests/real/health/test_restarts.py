@@ -4,12 +4,12 @@ import coord
 from coord._consensus.storage.liveness import LivenessLock
 from coord._consensus.wire.version import NEWEST
 from coord._member.survey import Survey
-from real.health.hosts import Processes
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 
 
-def test_only_a_worker_that_outlived_the_previous_member_makes_a_start_a_takeover(monkeypatch):
+def test_only_a_worker_that_outlived_the_previous_member_makes_a_start_a_takeover(harness, monkeypatch):
+    directory = harness.directory / "data"
     surveys = []
     monkeypatch.setattr(Survey, "run", lambda survey: surveys.append(survey))
 
@@ -23,11 +23,9 @@ def test_only_a_worker_that_outlived_the_previous_member_makes_a_start_a_takeove
         (directory / "now").touch()
         return (directory / "now").stat().st_mtime
 
-    with Processes() as stack:
-        directory = stack.directory
-        assert not run_member()
-        stopped_at = file_time()
-        until(lambda: file_time() > stopped_at)
-        stack.callback(LivenessLock(str(directory), "sibling", NEWEST).release)
-        assert not run_member(), "the sibling has started together with this member"
-        assert run_member(), "the sibling has outlived the previous member"
+    assert not run_member()
+    stopped_at = file_time()
+    until(lambda: file_time() > stopped_at)
+    harness.callback(LivenessLock(str(directory), "sibling", NEWEST).release)
+    assert not run_member(), "the sibling has started together with this member"
+    assert run_member(), "the sibling has outlived the previous member"

@@ -8,9 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from real.cli.deployments import Servers
-from real.released.harness import STORED, Group, assert_same, covers, load, needs_clock
 from real.released.member import CHRISTMAS, ERA
+from real.released.stored_groups import STORED, StoredGroup, assert_same, covers, load, needs_clock
 from support.etcd_servers import Etcd
 from support.waiting import LONG_WAIT, until
 
@@ -42,9 +41,8 @@ EXPORTED = {
 
 
 @pytest.fixture
-def group():
-    with Group() as group:
-        yield group
+def group(harness):
+    return StoredGroup(harness)
 
 
 def check_state(members, expected, kinds=("keys", "registers", "decisions", "members")):
@@ -248,7 +246,7 @@ def test_group_7(group):
     # Without a majority, only a mark in the log shows that the last write is committed.
     alone = group.start("b")
     assert alone.ask("node.config.get('last')") == 1
-    alone.kill()
+    alone.program.kill()
 
     a, b, c = group.start_all()
     check_state([a, b, c], expected, ("keys", "members"))
@@ -305,10 +303,10 @@ def test_export_7(group):
 
 @pytest.mark.slow
 @needs_clock("2026-12-29", "2036-12-01")
-def test_etcd_4(group):
+def test_etcd_4(harness, group):
     dump = load("etcd-v4")
     expected = dump["expected"]
-    etcd = group.enter_context(Etcd())
+    etcd = harness.enter_context(Etcd())
     for lease, seconds in dump["leases"]:
         etcd.call("lease/grant", ID=lease, TTL=seconds)
     for key, value, lease in dump["keys"]:
@@ -324,13 +322,14 @@ def test_etcd_4(group):
     assert client.next_token("late/held") > expected["token"]
 
 
-def restore(group, name, started=None):
+def restore(harness, name, started=None):
     """Load a dump into a new PostgreSQL server, and return the server's URL.
 
     started: the SQL for the server's start time. With it, the rows look as if this server had written them.
     """
     databases = pytest.importorskip("support.databases")
-    url = group.enter_context(Servers()).postgresql
+    (host,) = harness.deploy("postgresql")
+    url = host.variables["COORD_ENDPOINTS"]
     script = lzma.decompress((STORED / f"{name}.sql.xz").read_bytes())
     if started:
         script += f"UPDATE coord.log SET started = {started}, writer = pg_current_xact_id()::xid".encode()
@@ -340,18 +339,18 @@ def restore(group, name, started=None):
 
 @pytest.mark.slow
 @needs_clock("2026-12-29", "2036-03-01")
-def test_postgres_5_after_a_restore(group):
+def test_postgres_5_after_a_restore(harness, group):
     expected = load("expected-postgres-v5")
-    client = group.connect(restore(group, "postgres-v5"))
+    client = group.connect(restore(harness, "postgres-v5"))
     assert_same(client.ask("lasting_keys()"), expected["keys"])
     assert not any(map(client.is_valid, expected["sequencers"].values()))
 
 
 @pytest.mark.slow
 @needs_clock("2026-12-29", "2036-03-01")
-def test_postgres_5_after_an_upgrade(group):
+def test_postgres_5_after_an_upgrade(harness, group):
     expected = load("expected-postgres-v5")
-    client = group.connect(restore(group, "postgres-v5", started="pg_postmaster_start_time()"))
+    client = group.connect(restore(harness, "postgres-v5", started="pg_postmaster_start_time()"))
     assert_same(client.ask("lasting_keys()"), expected["keys"])
     for at in PREFIXES:
         assert client.ask(f"node.config.get('{at}/ephemeral')") == 1
@@ -361,21 +360,21 @@ def test_postgres_5_after_an_upgrade(group):
 
 @pytest.mark.slow
 @needs_clock("2026-12-31", "2036-12-01")
-def test_postgres_6_after_a_restore(group):
+def test_postgres_6_after_a_restore(harness, group):
     expected = load("expected-postgres-v6")
-    client = group.connect(restore(group, "postgres-v6"), session_ttl=10)
+    client = group.connect(restore(harness, "postgres-v6"), session_ttl=10)
     check_data_v6(group, client, expected)
     assert not any(map(client.is_valid, expected["sequencers"].values()))
 
 
 @pytest.mark.slow
 @needs_clock("2026-12-31", "2036-12-01")
-def test_postgres_6_after_an_upgrade(group):
+def test_postgres_6_after_an_upgrade(harness, group):
     expected = load("expected-postgres-v6")
     # 0.5.0 adds the database's OID to the start time.
     oid = "SELECT oid::bigint FROM pg_database WHERE datname = current_database()"
     started = f"pg_postmaster_start_time() + interval '1 microsecond' * ({oid})"
-    client = group.connect(restore(group, "postgres-v6", started), session_ttl=10)
+    client = group.connect(restore(harness, "postgres-v6", started), session_ttl=10)
     # The holder's session lasts for another 20 s.
     assert all(map(client.is_valid, expected["sequencers"].values()))
     assert 0 < client.next_token("new") - expected["token"] < 1 << 20

@@ -5,18 +5,20 @@ import signal
 import subprocess
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
 from urllib.parse import urlsplit
 
 import pytest
 
-from real.health.hosts import SECRET, Processes, get
+from real.health.hosts import get
 from real.health.truth import machine
 from real.postgres.campaign_servers import SmallDiskPostgres
 from support import databases
 from support.command_line import environment
 from support.etcd_servers import Etcd
 from support.fork_server import ForkedProcess
+from support.harness import SECRET
 from support.namespaces import Namespaces, namespaces_allowed
 from support.ports import free_port
 from support.waiting import until
@@ -25,7 +27,7 @@ from support.waiting import until
 _DURABLE = {"fsync": "on"}
 
 
-class Group(Processes):
+class Group(ExitStack):
     names = "bc"
     workers_per_host = 2
     has_members = False
@@ -35,6 +37,8 @@ class Group(Processes):
     def __init__(self, package):
         """package: the directory from which the hosts import coord."""
         super().__init__()
+        # pytest's directories are too long for the paths of Unix sockets.
+        self.directory = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="coord")))
         self._package = package
         self._variables = {}
         self.workers = {}
@@ -113,7 +117,9 @@ class Group(Processes):
             preload="time" if self.path(host, "ahead").exists() else "coord.cli.commands",
         )
         process.stdin.close()
-        return self.own(process)
+        self.callback(process.wait)
+        self.callback(process.send_signal, signal.SIGKILL)
+        return process
 
 
 def _require_namespaces():

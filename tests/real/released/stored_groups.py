@@ -2,19 +2,15 @@
 
 import json
 import shutil
-import subprocess
-import sys
 import tarfile
-import tempfile
-from contextlib import ExitStack, closing
+from contextlib import closing
 from datetime import datetime, timezone
 from functools import cached_property
 from pathlib import Path
-from subprocess import PIPE
 
 import pytest
 
-from support.command_line import environment, run
+from support.command_line import run
 from support.namespaces import Namespaces, namespaces_allowed
 from support.waiting import LONG_WAIT, MAX_WAIT, until
 
@@ -32,17 +28,15 @@ def needs_clock(start, end):
     return pytest.mark.skipif(not start <= now < end, reason=reason)
 
 
-class Member:
-    """A process that runs member.py."""
+class Evaluator:
+    """Evaluates Python expressions in a program that runs member.py."""
 
-    def __init__(self, process):
-        self._process = process
+    def __init__(self, program):
+        self.program = program
 
     def ask(self, expression):
-        print(expression, file=self._process.stdin, flush=True)
-        line = self._process.stdout.readline()
-        assert line, "the process has exited"
-        reply = json.loads(line)
+        # Escape the characters of string literals that the locale's encoding may lack.
+        reply = json.loads(self.program.ask(expression.encode("ascii", "backslashreplace").decode()))
         assert "error" not in reply, f"{expression}\n{reply['error']}"
         return reply["result"]
 
@@ -55,17 +49,14 @@ class Member:
     def is_valid(self, sequencer):
         return self.ask(f"bool(node.check_sequencer({sequencer!r}))")
 
-    def kill(self):
-        self._process.kill()
-        self._process.wait()
 
+class StoredGroup:
+    """Unpacks the data of a release, and starts members and clients with the settings that it was written with."""
 
-class Group(ExitStack):
-    """A temporary directory, and processes that are killed at the end."""
-
-    def __init__(self):
-        super().__init__()
-        self.directory = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="coord-", dir="/tmp")))
+    def __init__(self, harness):
+        self._harness = harness
+        self._host = harness.host("stored")
+        self.directory = self._host.directory
         #: The flags that select the group for a command.
         self.flags = ["-d", str(self.directory / "a")]
 
@@ -119,17 +110,11 @@ class Group(ExitStack):
         """The command prefix for a private network, because the stored ports may be in use on this machine."""
         if not namespaces_allowed():
             pytest.skip("platform: a network namespace needs root, unshare and ip")
-        return self.enter_context(closing(Namespaces("a"))).prefix("a")
+        return self._harness.enter_context(closing(Namespaces("a"))).prefix("a")
 
     def _spawn(self, entry_point, prefix=(), **arguments):
-        command = [*prefix, sys.executable, Path(__file__).with_name("member.py"), entry_point, json.dumps(arguments)]
-        variables = environment(PYTHONUTF8="1")
-        process = subprocess.Popen(
-            command, cwd=self.directory, env=variables, stdin=PIPE, stdout=PIPE, encoding="utf-8"
-        )
-        self.enter_context(process)
-        self.callback(process.kill)
-        return Member(process)
+        command = Path(__file__).with_name("member.py"), entry_point, json.dumps(arguments)
+        return Evaluator(self._host.start(*command, prefix=prefix, forked=not prefix))
 
 
 def assert_same(found, wanted):

@@ -1,4 +1,4 @@
-"""One host of the drill: a daemon with a leader hook. Marker files beside its data directory cause its faults."""
+"""One host of the drill: a daemon with a leader hook. Marker files in its working directory cause its faults."""
 
 import errno
 import logging
@@ -21,25 +21,21 @@ if sys.argv[1] == "short":
     work.VACANT_SECONDS = 1.0
 
 
-def has(marker):
-    return os.path.exists(f"{os.environ['COORD_DATA_DIR']}.{marker}")
-
-
 def create_unless_full(files, path, size, create=OsFiles.create):
-    if has("full"):
+    if os.path.exists("full"):
         raise OSError(errno.ENOSPC, "No space left on device")
     return create(files, path, size)
 
 
 OsFiles.create = create_unless_full
 here = coord.from_env(stop_on_sigterm=True)
-if not has("hookless"):
+if not os.path.exists("hookless"):
     here.on_leader(lambda leadership: leadership.stopping.wait())
 
 
 @here.locked("billing", timeout=0.5)
 def bill():
-    while has("hang"):
+    while os.path.exists("hang"):
         time.sleep(0.1)
 
 
@@ -47,7 +43,7 @@ def call():
     while True:
         time.sleep(0.2)
         with suppress(coord.CoordError):
-            if has("hang"):
+            if os.path.exists("hang"):
                 bill()
 
 

@@ -1,4 +1,8 @@
-"""An on-call drill. After each event, every route on every host gives the same answer, and the remedy clears it."""
+"""An on-call drill: after each fault, all hosts report the same problems, and the repair clears them.
+
+The test checks each route by which an operator learns of a problem: `coord status`, the status page, the metric
+`coord_problem`, the log, the health checks, `coord doctor` and `ok-to-stop`.
+"""
 
 import json
 import shutil
@@ -19,7 +23,7 @@ from support.waiting import LONG_WAIT, until
 class Event(NamedTuple):
     cause: Callable
     repair: Callable
-    #: As "kind: name".
+    #: The expected problems, each as "kind: name".
     problems: set[str]
     #: The failure tolerance, or None if no running host can know it.
     tolerance: int | None

@@ -1,4 +1,4 @@
-"""Which starts of a host's member count as a restart of the application."""
+"""A start of a host's member counts as a restart of the application, unless a running worker takes the member over."""
 
 import coord
 from coord._consensus.storage.liveness import LivenessLock

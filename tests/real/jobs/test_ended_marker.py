@@ -1,4 +1,7 @@
-"""An operator gets a warning if a job may resume although its session or its hold was ended."""
+"""An operator gets a warning if a job may resume although its session or its hold was ended.
+
+Ending either also writes a marker key that stops the job from resuming. The operator may lack the permission for that.
+"""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Old records are deleted through every kind of caller, and retry delays pass between short-lived processes."""
+"""Async jobs and `coord once run` delete old records, and a retry delay also applies to the next short-lived worker."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Runs whose lease lapses, with real threads and tasks. `simulated/jobs/test_outages.py` has the other rules."""
+"""Whether a job's run counts as completed if its lease expires meanwhile, with real threads and tasks.
+
+`simulated/jobs/test_outages.py` checks the other rules.
+"""
 
 import asyncio
 import contextvars
@@ -98,7 +101,7 @@ def test_a_function_that_watches_another_hold_does_not_count(settings):
             here.once("job", key="1")(lambda: lapse(here) or other.lost.is_set())()
 
 
-def test_a_job_inside_a_job_does_not_cost_the_outer_run(settings):
+def test_the_outer_run_counts_if_the_lease_expires_in_a_nested_job(settings):
     with coord.open(**settings) as here:
         inner = here.once("inner", key="1")(lambda: lapse(here) or "result")
         assert here.once("outer", key="1")(lambda: inner())() == "result"

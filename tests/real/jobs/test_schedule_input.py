@@ -1,4 +1,4 @@
-"""The arguments of `schedule`, the functions that it accepts, and calls by hand."""
+"""The arguments of `schedule`, the functions that it accepts, and manual calls of a scheduled job."""
 
 import math
 from datetime import date, datetime, timedelta, timezone

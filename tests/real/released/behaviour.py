@@ -1,4 +1,4 @@
-"""Runs one of the ordinary programs, and returns what its user would notice.
+"""Runs one of the files in `programs`, and returns the behaviour that its user would notice.
 
 Each program prints the line "exiting" just before its stop or exit starts, and sends its signals to itself. It can read
 three reserved loopback ports from `FREE_PORTS`.

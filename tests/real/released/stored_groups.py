@@ -22,7 +22,7 @@ def load(name):
 
 
 def needs_clock(start, end):
-    """Return a mark that skips a test outside the period, in UTC, for which its stored due times and ttls hold."""
+    """Return a mark that skips a test outside the period, in UTC, in which its stored due times and TTLs are valid."""
     now = datetime.now(timezone.utc).isoformat(" ")
     reason = f"platform: the stored data needs a clock between {start} and {end} (UTC)"
     return pytest.mark.skipif(not start <= now < end, reason=reason)

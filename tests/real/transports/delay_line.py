@@ -1,6 +1,6 @@
 """Delays and drops the packets that a router forwards, because many kernels lack netem.
 
-Usage, in the router's namespace: delay_line.py SECONDS LOSS. The program ends with its input.
+Usage, in the router's namespace: delay_line.py SECONDS LOSS. The program exits when stdin is closed.
 """
 
 import fcntl

@@ -1,6 +1,7 @@
-"""A member that forks, as a web server's worker pool does, and whose child lets go of the transport.
+"""A member that forks, as a web server's worker pool does, and whose child abandons the transport.
 
-Lines on its input: "fork", "fork and exit" as Python does, "fork and stay", "receive", "close". It ends with its input.
+It reads one command from each line of stdin: "fork", "fork and exit" (through the normal interpreter shutdown),
+"fork and stay", "receive" or "close". It exits when stdin is closed.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ def child(transport: ZeroMQTransport, parent_lives: int, stay: bool, before: int
 
 
 def main() -> None:
-    # Never written to: its reading end is at its end when the parent is.
+    # Nothing is written to this pipe. A child reads EOF from it when the parent exits.
     parent_lives, keep_open = os.pipe()
     before = count_descriptors() - 1  # a child closes `keep_open`
     transport = ZeroMQTransport(sys.argv[1])

@@ -1,7 +1,7 @@
-"""A member in a process of its own: listens where it is told, prints the address, and lives as long as its input.
+"""A member that listens on the address in its argument, prints the bound address, and runs until stdin is closed.
 
-A line "close" closes the transport and keeps the process. After "hold" the process keeps the interpreter for a
-while, as a long call of some extension does.
+The line "close" closes the transport, but the process continues. After the line "hold", the process holds the GIL for
+a second, as a long call into a C extension does.
 """
 
 from __future__ import annotations

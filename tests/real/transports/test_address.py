@@ -56,7 +56,7 @@ def test_malformed(text: str, why: str) -> None:
 
 
 @pytest.mark.parametrize("text", [None, 7400, b"tcp://10.0.0.1:7400", ("10.0.0.1", 7400)])
-def test_not_text(text: object) -> None:
+def test_an_address_must_be_a_string(text: object) -> None:
     with pytest.raises(ConfigurationError, match="is not a string"):
         parse_bind(text)
 
@@ -106,7 +106,7 @@ def test_is_local(text: str, local: bool) -> None:
     assert is_local(text) is local
 
 
-def test_is_local_of_nonsense() -> None:
+def test_is_local_rejects_an_invalid_address() -> None:
     with pytest.raises(ConfigurationError):
         is_local("nonsense")
 
@@ -199,7 +199,7 @@ def test_an_unknown_name_is_retried(
 def test_an_interface_that_is_not_there_is_waited_for(
     tcp_harness: TransportHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A scope is part of a numeric address; the interface it names may come later, or be one of another host."""
+    """The scope of an IPv6 address names an interface, which may appear later or exist only on another host."""
     real, lookups = socket.getaddrinfo, []
 
     def getaddrinfo(host: str, *arguments: int, **flags: int) -> object:
@@ -216,7 +216,7 @@ def test_an_interface_that_is_not_there_is_waited_for(
 
 
 def test_a_peer_that_moves_is_followed(tcp_harness: TransportHarness, dns: FakeDns) -> None:
-    """A pod comes back with another number behind the same name."""
+    """A pod restarts with the same DNS name but another IP address."""
     dns.known["b.example"] = ["127.0.0.1"]
     a, b = tcp_harness.start("a"), tcp_harness.start("b")
     address = named(tcp_harness.address("b"), "b.example")
@@ -241,7 +241,7 @@ def test_every_address_of_a_name_is_tried(tcp_harness: TransportHarness, dns: Fa
 def test_a_refusal_at_another_address_does_not_mean_gone(
     tcp_harness: TransportHarness, dns: FakeDns, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The second address of the name refuses; but the process stood at the first, and may only be slow."""
+    """The name's second address refuses connections, but the peer was at the first address and may only be slow."""
     dns.known["b.example"] = ["127.0.0.1", "127.0.0.2"]
     with socket.create_server(("127.0.0.1", 0)) as listener:
         monkeypatch.setattr(link, "PROBE_PAUSE", 0.2)
@@ -264,10 +264,10 @@ def _accept(listener: socket.socket, member: Member) -> tuple[socket.socket, obj
             return listener.accept()
         except TimeoutError:
             continue
-    raise AssertionError("nobody dialled")
+    raise AssertionError("the member did not connect")
 
 
-def test_a_name_known_before_is_kept_when_the_server_fails(tcp_harness: TransportHarness, dns: FakeDns) -> None:
+def test_a_resolved_address_is_kept_when_dns_fails(tcp_harness: TransportHarness, dns: FakeDns) -> None:
     dns.known["b.example"] = ["127.0.0.1"]
     a, b = tcp_harness.start("a"), tcp_harness.start("b")
     a.transport.set_peers({"b": named(tcp_harness.address("b"), "b.example")})

@@ -20,7 +20,7 @@ def test_frames_arrive_whole_and_in_order(harness: TransportHarness) -> None:
     a, b = harness.pair()
     sent = [b"%d" % number * (number % 50) for number in range(300)]
     for frame in sent:
-        # A full queue refuses; then the other end has to catch up.
+        # `send` fails while the queue is full, until the receiver catches up.
         until(lambda frame=frame: a.transport.send("b", frame), b)
     until(lambda: len(b.frames) >= len(sent), a, b)
     assert b.frames == sent
@@ -58,7 +58,7 @@ def test_a_frame_to_an_unknown_peer_is_dropped_and_counted(harness: TransportHar
 
 
 def test_a_peer_that_was_never_up_is_not_gone(harness: TransportHarness) -> None:
-    """It is not gone: gone is who was there."""
+    """GONE is reported only for a peer that has been connected."""
     a = harness.start("a")
     a.transport.set_peers({"b": harness.unused_address()})
     poll_for(0.4, a)
@@ -67,7 +67,7 @@ def test_a_peer_that_was_never_up_is_not_gone(harness: TransportHarness) -> None
     assert a.events == []
 
 
-def test_what_a_peer_sends_back_arrives_after_a_while(harness: TransportHarness) -> None:
+def test_a_reply_from_a_peer_eventually_arrives(harness: TransportHarness) -> None:
     a, b = harness.pair()
     assert a.transport.send("b", b"I am b")
     arrived: list[Arrival] = []
@@ -82,7 +82,7 @@ def test_what_a_peer_sends_back_arrives_after_a_while(harness: TransportHarness)
     until(lambda: a.frames == [b"you are not"], a, b)
 
 
-def test_every_reason_is_counted_from_the_start(harness: TransportHarness) -> None:
+def test_the_counters_of_dropped_frames_start_at_zero(harness: TransportHarness) -> None:
     dropped = harness.make("a").dropped()
     assert {"unknown_peer", "not_connected", "queue_full"} <= dropped.keys()
     assert set(dropped.values()) == {0}
@@ -103,7 +103,7 @@ def test_a_peer_that_ends_is_down_then_gone_and_its_successor_is_reached(harness
 
 
 def test_a_peer_that_restarts_between_polls(harness: TransportHarness) -> None:
-    """A stable routing id would lose everything the new process sends (research: 0 of 10 arrived)."""
+    """With a fixed routing ID, all frames of the new process would be lost. In an experiment, 0 of 10 arrived."""
     a, b = harness.pair()
     b.transport.close()
     b = harness.start("b")
@@ -128,7 +128,7 @@ def test_a_full_queue_refuses_and_recovers(harness: TransportHarness) -> None:
     until(lambda: b.frames[-1] == b"room again", b)
 
 
-def test_receive_gives_no_more_than_asked_for(harness: TransportHarness) -> None:
+def test_receive_returns_at_most_the_requested_number_of_frames(harness: TransportHarness) -> None:
     a, b = harness.pair()
     for number in range(10):
         assert a.transport.send("b", b"%d" % number)
@@ -142,7 +142,7 @@ def test_receive_gives_no_more_than_asked_for(harness: TransportHarness) -> None
     assert b.transport.receive(0) == []
 
 
-def test_set_peers_replaces_them_all(harness: TransportHarness) -> None:
+def test_set_peers_replaces_all_peers(harness: TransportHarness) -> None:
     a, b = harness.pair()
     c = harness.start("c")
     a.transport.set_peers({"c": harness.address("c")})
@@ -158,7 +158,7 @@ def test_set_peers_replaces_them_all(harness: TransportHarness) -> None:
     until(lambda: b.frames == [b"to b"], a, b)
 
 
-def test_the_same_peers_again_change_nothing(harness: TransportHarness) -> None:
+def test_setting_the_same_peers_again_keeps_the_connection(harness: TransportHarness) -> None:
     a, b = harness.pair()
     a.transport.set_peers({"b": harness.address("b")})
     assert a.transport.send("b", b"x")
@@ -179,10 +179,10 @@ def test_poll_returns_after_its_timeout(harness: TransportHarness) -> None:
     assert time.monotonic() - started < MAX_WAIT
 
 
-def test_a_wake_before_poll_ends_the_next_one(harness: TransportHarness) -> None:
+def test_a_wake_before_a_poll_interrupts_that_poll(harness: TransportHarness) -> None:
     a = harness.start("a")
     for _ in range(3):
-        a.iterate()  # whatever start left to notice
+        a.iterate()  # consume any events of the start
     for _ in range(100):
         started = time.monotonic()
         a.transport.wake()
@@ -191,7 +191,7 @@ def test_a_wake_before_poll_ends_the_next_one(harness: TransportHarness) -> None
 
 
 def test_no_wake_is_ever_lost(harness: TransportHarness) -> None:
-    """Threads hand over work and wake; the owner may sleep only when all of it was seen."""
+    """Other threads queue work and call `wake`. The polling thread must not sleep while work is queued."""
     a = harness.start("a")
     handed: deque[int] = deque()
     total = 3 * 3000
@@ -201,7 +201,7 @@ def test_no_wake_is_ever_lost(harness: TransportHarness) -> None:
             handed.append(number)
             a.transport.wake()
             if number % 7 == 0:
-                time.sleep(0)  # let the owner go to sleep in between
+                time.sleep(0)  # let the polling thread fall asleep
 
     threads = [threading.Thread(target=hand_over, args=(total // 3,)) for _ in range(3)]
     for thread in threads:
@@ -210,7 +210,7 @@ def test_no_wake_is_ever_lost(harness: TransportHarness) -> None:
     while seen < total:
         started = time.monotonic()
         a.transport.poll(MAX_WAIT * 2)
-        # Frames, events: none. So only a wake ends a poll, and a lost one would make it sleep.
+        # There are no frames or events, so the poll would run into its timeout if a wake-up were lost.
         assert time.monotonic() - started < MAX_WAIT
         a.transport.receive(64)
         while handed:
@@ -221,7 +221,7 @@ def test_no_wake_is_ever_lost(harness: TransportHarness) -> None:
     assert a.events == [] and a.frames == []
 
 
-def test_a_wake_ends_a_sleep_that_has_begun(harness: TransportHarness) -> None:
+def test_a_wake_interrupts_a_running_poll(harness: TransportHarness) -> None:
     a = harness.start("a")
     for _ in range(3):
         a.iterate()
@@ -241,7 +241,7 @@ def test_a_wake_ends_a_sleep_that_has_begun(harness: TransportHarness) -> None:
     thread.join()
 
 
-def test_a_frame_ends_a_sleep(harness: TransportHarness) -> None:
+def test_a_frame_interrupts_a_poll(harness: TransportHarness) -> None:
     a, b = harness.pair()
     poll_for(0.05, a, b)
     started = time.monotonic()
@@ -278,8 +278,8 @@ def test_close_without_start(harness: TransportHarness) -> None:
     assert transport.address == ""
 
 
-def test_many_threads_wake_through_close(harness: TransportHarness) -> None:
-    """A late wake-up must not write into whatever took over its descriptor."""
+def test_threads_may_call_wake_during_close(harness: TransportHarness) -> None:
+    """A late wake-up must not write to another file that has reused its file descriptor."""
     for _ in range(5):
         transport: Transport = harness.make("a")
         transport.start()
@@ -300,13 +300,13 @@ def _wake_until(transport: Transport, stop: threading.Event) -> None:
         transport.wake()
 
 
-def test_an_address_in_use_is_refused_by_name(harness: TransportHarness) -> None:
+def test_an_address_in_use_raises_an_error_that_names_bind(harness: TransportHarness) -> None:
     a = harness.start("a")
     second = harness.make("a")
     with pytest.raises(ConfigurationError, match="bind"):
         second.start()
     second.close()
-    # The first is unharmed.
+    # The first transport still works.
     b = harness.start("b")
     b.transport.set_peers({"a": harness.address("a")})
     until(lambda: b.kinds("a") == ["up"], a, b)
@@ -315,7 +315,7 @@ def test_an_address_in_use_is_refused_by_name(harness: TransportHarness) -> None
 
 
 def test_the_longest_frame_gets_through_encrypted() -> None:
-    """Encryption makes it longer."""
+    """Encryption adds bytes, which must not count towards `max_frame_bytes`."""
     keys = coord.Keys("17" * 32)
     near = Member(ZeroMQTransport("tcp://127.0.0.1:0", keys=keys, max_frame_bytes=1000))
     far = Member(ZeroMQTransport(None, keys=keys, max_frame_bytes=1000))

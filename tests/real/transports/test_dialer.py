@@ -1,4 +1,4 @@
-"""The client's transport, and replies to it over the connection of the request."""
+"""`Dialer`, the transport of clients, and a member's replies over the connection on which a request arrived."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from support.waiting import MAX_WAIT
 
 
 class End(Member):
-    """Keeps routes as well."""
+    """A `Member` that also records the route of each frame."""
 
     def __init__(self, transport: Transport) -> None:
         super().__init__(transport)
@@ -58,7 +58,7 @@ def start() -> Iterator[Make]:
 
 @pytest.fixture(params=["tcp", "ipc", "tcp direct", "ipc direct", "memory"])
 def ends(request: pytest.FixtureRequest, start: Make, tmp_path: Path) -> tuple[End, End, End]:
-    """A home and two clients connected to it."""
+    """Return a server and two clients that are connected to it."""
     if request.param == "memory":
         network = MemoryNetwork()
         server, *clients = (start(MemoryTransport(network, name)) for name in ("server", "one", "two"))
@@ -88,7 +88,7 @@ def test_a_reply_uses_the_connection_of_its_request(ends: tuple[End, End, End]) 
     until(lambda: len(one.arrived) == len(two.arrived) == 20, *ends)
     assert one.arrived == [(b"server", b"one %d" % number) for number in range(20)]
     assert two.arrived == [(b"server", b"two %d" % number) for number in range(20)]
-    # What came back can be answered by its route, too.
+    # A client can also reply to the route of a frame that it has received.
     assert one.transport.reply(one.arrived[0][0], b"again")
     until(lambda: server.arrived[-1][1] == b"again", *ends)
     assert server.arrived[-1][0] == routes[b"from one"]
@@ -105,7 +105,7 @@ def test_the_dialers_of_a_process_share_their_threads(start: Make) -> None:
     server = start(ZeroMQTransport("tcp://127.0.0.1:0"))
 
     def has(number: int) -> None:
-        """Two of them are the home's own. A thread has its name only some time after it began."""
+        """Wait for `number` threads besides the server's two. A new thread gets its name only after a delay."""
         until(lambda: threads_of_libzmq() == before + 2 + number, server)
 
     def connect() -> End:
@@ -181,7 +181,7 @@ def test_a_dialer_reads_fairly_from_all_servers(start: Make) -> None:
     client.transport.poll(0.5)
     first = client.transport.receive(30)
     assert len(first) == 30
-    assert {route for route, _ in first} == {b"a", b"b", b"c"}, "one home keeps the others from being heard"
+    assert {route for route, _ in first} == {b"a", b"b", b"c"}, "one server starves the others"
     client.arrived += first
     until(lambda: len(client.arrived) == 600, *everybody)
     for name in servers:
@@ -189,11 +189,11 @@ def test_a_dialer_reads_fairly_from_all_servers(start: Make) -> None:
     client.transport.set_peers({"a": servers["a"].transport.address})
     assert servers["b"].transport.reply(servers["b"].arrived[0][0], b"late") in (True, False)
     poll_for(0.1, *everybody)
-    assert (b"b", b"late") not in client.arrived, "a home that is none any more was heard"
+    assert (b"b", b"late") not in client.arrived, "a frame arrived from a server that was removed"
 
 
-def test_a_signal_is_not_lost_by_sending_in_between(start: Make) -> None:
-    """A reply that comes just before the client sends again must still wake it."""
+def test_sending_does_not_lose_the_wake_up_for_a_reply(start: Make) -> None:
+    """A reply that arrives just before the client sends again must still wake the client."""
     server, client = start(ZeroMQTransport("tcp://127.0.0.1:0")), start(Dialer())
     client.transport.set_peers({"server": server.transport.address})
     until(lambda: client.kinds("server") == [UP], server, client)
@@ -206,10 +206,10 @@ def test_a_signal_is_not_lost_by_sending_in_between(start: Make) -> None:
         while len(client.arrived) <= number:
             before = len(client.arrived)
             client.iterate(timeout=MAX_WAIT)
-            assert len(client.arrived) > before, "slept on something that had arrived"
+            assert len(client.arrived) > before, "the poll did not deliver a reply that had arrived"
 
 
-def test_frames_of_several_parts_and_large_ones_are_left_out(start: Make) -> None:
+def test_multipart_and_oversize_frames_are_dropped(start: Make) -> None:
     server, client = (
         start(ZeroMQTransport("tcp://127.0.0.1:0", max_frame_bytes=1 << 20, direct=False)),
         start(Dialer(max_frame_bytes=999)),
@@ -226,7 +226,7 @@ def test_frames_of_several_parts_and_large_ones_are_left_out(start: Make) -> Non
     assert client.transport.dropped()["parts"] == 1
     assert not server.transport.reply(route, bytes((1 << 20) + 1))
     assert server.transport.dropped()["oversize"] == 1
-    # A home that sends more than this client takes is not believed to be one.
+    # The client disconnects from a server whose frame exceeds the client's limit.
     assert server.transport.reply(route, bytes(2000))
     until(lambda: DOWN in client.kinds("server"), server, client)
 
@@ -248,8 +248,10 @@ def test_frequent_pings_replace_local_heartbeats(start: Make, family, ping_inter
 
 
 def test_replies_to_a_client_that_does_not_read_are_bounded(start: Make) -> None:
-    """Never a wait; no more queued than so many, beside the system's own buffers; and after the heartbeats' timeout
-    libzmq itself ends the connection, and lets go of what was queued."""
+    """`reply` never blocks, and queues at most `REPLIES_QUEUED` frames in addition to the kernel's buffers.
+
+    After the heartbeat timeout, libzmq closes the connection and frees the queued frames.
+    """
     server = start(ZeroMQTransport("tcp://127.0.0.1:0", heartbeat_interval=0.2, heartbeat_timeout=0.6))
     client = start(Dialer())
     client.transport.set_peers({"server": server.transport.address})
@@ -264,7 +266,7 @@ def test_replies_to_a_client_that_does_not_read_are_bounded(start: Make) -> None
         taken = 0
         while server.transport.reply(routes[b"deaf"], frame):
             taken += 1
-            assert taken < REPLIES_QUEUED + 1500, "it takes more and more"
+            assert taken < REPLIES_QUEUED + 1500, "the queue of replies is unbounded"
         assert server.transport.dropped()["route_full"] == 1
         assert server.transport.reply(routes[b"fine"], b"for you")
         until(lambda: client.arrived == [(b"server", b"for you")], server, client)
@@ -276,7 +278,7 @@ def test_replies_to_a_client_that_does_not_read_are_bounded(start: Make) -> None
         until(ended, server, client)
 
 
-def test_a_second_address_for_processes_of_this_host(start: Make, tmp_path: Path) -> None:
+def test_the_attach_address_serves_processes_of_this_host(start: Make, tmp_path: Path) -> None:
     path = tmp_path / "attach"
     server = start(ZeroMQTransport("tcp://127.0.0.1:0", attach=f"ipc://{path}"))
     assert server.transport.address.startswith("tcp://")
@@ -296,10 +298,10 @@ def test_a_second_address_for_processes_of_this_host(start: Make, tmp_path: Path
     with pytest.raises(ConfigurationError, match="attach: another process listens"):
         ZeroMQTransport("tcp://127.0.0.1:0", attach=f"ipc://{path}").start()
     server.transport.close()
-    assert list(tmp_path.iterdir()) == [], "it left something behind"
+    assert list(tmp_path.iterdir()) == [], "the transport left files behind"
 
 
-def test_only_a_second_address(start: Make, tmp_path: Path) -> None:
+def test_an_attach_address_works_without_a_bind_address(start: Make, tmp_path: Path) -> None:
     server, client = start(ZeroMQTransport(None, attach=f"ipc://{tmp_path}/a")), start(Dialer())
     assert server.transport.address == ""
     client.transport.set_peers({"server": f"ipc://{tmp_path}/a"})
@@ -307,7 +309,7 @@ def test_only_a_second_address(start: Make, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("attach", ["tcp://127.0.0.1:7400", "ipc://", "nonsense"])
-def test_a_second_address_is_a_path(attach: str) -> None:
+def test_the_attach_address_must_be_an_ipc_path(attach: str) -> None:
     with pytest.raises(ConfigurationError, match="attach: "):
         ZeroMQTransport("tcp://127.0.0.1:0", attach=attach)
 
@@ -323,7 +325,7 @@ def test_an_occupied_attach_address_is_reported(start: Make, tmp_path: Path) -> 
 
 
 def test_a_flood_of_small_frames_does_not_starve_other_clients(start: Make) -> None:
-    """One connection sends as fast as the system takes it; frames of another arrive all the same."""
+    """One connection sends as fast as the kernel allows. The frames of another connection still arrive."""
     server, client = start(ZeroMQTransport("tcp://127.0.0.1:0")), start(Dialer())
     client.transport.set_peers({"server": server.transport.address})
     until(lambda: client.kinds("server") == [UP], server, client)
@@ -339,7 +341,7 @@ def test_a_flood_of_small_frames_does_not_starve_other_clients(start: Make) -> N
 
 
 def test_a_flood_of_large_frames_is_dropped(start: Make) -> None:
-    """A flood that would be gigabytes in memory; and while it lasts others are heard, every frame of them."""
+    """Buffering the flood would take gigabytes of memory. While it is dropped, another client loses no frame."""
     server = start(ZeroMQTransport("tcp://127.0.0.1:0"))
     client = start(Dialer())
     client.transport.set_peers({"server": server.transport.address})
@@ -358,7 +360,7 @@ def test_a_flood_of_large_frames_is_dropped(start: Make) -> None:
         try:
             deadline = time.monotonic() + MAX_WAIT
             while server.transport.dropped()["flood"] < 1000:
-                assert time.monotonic() < deadline, "nothing is thrown away"
+                assert time.monotonic() < deadline, "the flood is not dropped"
                 honest += client.transport.send("server", b"honest")
                 client.transport.poll(0.0)
                 # A receiver that never pauses can keep up with a sender that gets little CPU time.
@@ -367,7 +369,7 @@ def test_a_flood_of_large_frames_is_dropped(start: Make) -> None:
                 server.arrived = [arrival for arrival in server.arrived if len(arrival[1]) < 100]
         finally:
             ended.set()
-            # What it is in the middle of.
+            # Keep reading, so that the thread can finish its current `sendall`.
             until(lambda: server.iterate() or not thread.is_alive())
         until(lambda: sum(frame == b"honest" for _, frame in server.arrived) == honest, server, client)
     until(lambda: not server.transport.receive(80), client)

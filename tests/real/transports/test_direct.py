@@ -1,4 +1,4 @@
-"""Direct connections: who gets one, what they refuse, and that frames go through libzmq without one."""
+"""Direct connections (Unix sockets that bypass libzmq): who may connect, invalid input, and the fallback to libzmq."""
 
 import errno
 import os
@@ -27,7 +27,7 @@ def harness(request, tmp_path):
 
 @pytest.fixture
 def dial():
-    """A bare socket, connected beside that address."""
+    """Return a function that connects a plain socket to the direct socket that belongs to an address."""
 
     def connect(address):
         raw = stack.enter_context(socket.socket(socket.AF_UNIX))
@@ -43,7 +43,7 @@ def framed(frame):
 
 
 def goes_directly(a, b):
-    """Send until a frame arrives, and tell which way it came."""
+    """Send until a frame arrives, and return whether it came over a direct connection."""
     arrived = []
 
     def came():
@@ -78,7 +78,7 @@ def test_a_direct_connection_is_used_again_after_a_restart(harness, tmp_path):
 
 
 @pytest.mark.parametrize(("name", "answer"), [("user_of", os.geteuid() + 1), ("has_spare_descriptors", False)])
-def test_none_with_another_user_or_with_few_descriptors(harness, dial, monkeypatch, name, answer):
+def test_no_direct_connection_with_another_user_or_with_few_descriptors(harness, dial, monkeypatch, name, answer):
     monkeypatch.setattr(direct, name, lambda *_: answer)
     a, b = harness.pair()
     assert a.transport._links["b"].direct is None
@@ -89,7 +89,7 @@ def test_none_with_another_user_or_with_few_descriptors(harness, dial, monkeypat
     assert not goes_directly(a, b)
 
 
-def test_libzmq_takes_over_if_nobody_can_be_accepted(harness, monkeypatch):
+def test_libzmq_takes_over_if_accept_fails(harness, monkeypatch):
     def accept(listener):
         raise OSError(errno.EMFILE, "too many")
 
@@ -106,7 +106,7 @@ def test_libzmq_takes_over_when_descriptors_run_short(harness, monkeypatch):
     assert a.kinds("b") == ["up"]
 
 
-def test_a_file_of_that_name_is_left_alone(tmp_path):
+def test_a_regular_file_at_the_path_of_the_direct_socket_is_left_alone(tmp_path):
     (tmp_path / "b.sock.direct").write_text("mine")
     harness = TransportHarness("ipc direct", tmp_path)
     assert not goes_directly(*harness.pair())
@@ -114,7 +114,7 @@ def test_a_file_of_that_name_is_left_alone(tmp_path):
     assert (tmp_path / "b.sock.direct").read_text() == "mine"
 
 
-def test_frames_that_are_cut_anywhere(harness, dial):
+def test_a_stream_may_be_split_at_any_byte(harness, dial):
     b = harness.start("b")
     raw, frames = dial(harness.address("b")), [b"one", b"", framed(b"inner"), b"last"]
     stream = b"".join(map(framed, frames))

@@ -65,7 +65,7 @@ def test_a_transport_closed_in_a_living_process_is_gone(watcher: Member, listen_
 
 @pytest.mark.parametrize("watcher", [1.5], indirect=True)
 def test_a_stopped_process_is_down_but_not_gone(watcher: Member, listen_at: str, other_process: Start) -> None:
-    """It may go on at any moment, and still thinks that it leads: its lease must be waited out."""
+    """A paused process may resume at any moment and act as the leader, so the others must wait out its lease."""
     process = other_process("member_process.py", listen_at)
     watch(watcher, process)
     process.process.send_signal(signal.SIGSTOP)
@@ -79,7 +79,7 @@ def test_a_stopped_process_is_down_but_not_gone(watcher: Member, listen_at: str,
 
 @pytest.mark.parametrize("watcher", [1.5], indirect=True)
 def test_killed_while_stopped(watcher: Member, listen_at: str, other_process: Start) -> None:
-    """Down for want of heartbeats, then really dead: no proof is claimed that was not seen."""
+    """The peer is DOWN because it misses heartbeats, and then dies. It is GONE only if a probe is refused in time."""
     process = other_process("member_process.py", listen_at)
     watch(watcher, process)
     process.process.send_signal(signal.SIGSTOP)
@@ -93,7 +93,7 @@ def test_killed_while_stopped(watcher: Member, listen_at: str, other_process: St
 
 
 def test_a_listener_without_its_connection_is_not_gone(watcher: Member) -> None:
-    """Somebody listens there, whoever it is: the probe connects, and nothing is claimed."""
+    """Some process still listens on the port, so the probe connects, and the peer is not reported as GONE."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]
         peer = ZeroMQTransport("tcp://127.0.0.1:0")
@@ -109,7 +109,7 @@ def test_a_listener_without_its_connection_is_not_gone(watcher: Member) -> None:
 
 
 class Relay:
-    """Passes bytes on between one connection to `listener` and a peer, when pumped."""
+    """Forwards bytes between one connection to `listener` and a peer, on each call of `pump`."""
 
     def __init__(self, listener: socket.socket, address: str) -> None:
         listener.setblocking(False)
@@ -139,7 +139,7 @@ class Relay:
 def test_a_host_that_does_not_answer_is_not_gone(
     watcher: Member, other_process: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A partition: the connection ends, and the attempt to make a new one is neither taken nor refused."""
+    """As in a partition, the connection ends, and a new connection is neither accepted nor refused."""
     monkeypatch.setattr(link, "PROBE_TIMEOUT", 0.05)
     process = other_process("member_process.py", "tcp://127.0.0.1:0")
     watch(watcher, process)
@@ -153,7 +153,6 @@ def test_a_host_that_does_not_answer_is_not_gone(
 
 
 def test_probing_ends_when_the_peer_is_back(tcp_harness: TransportHarness, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Once it is up, nothing is being proved any more."""
     monkeypatch.setattr(link, "Probe", CountedProbe)
     watcher = tcp_harness.start("a")
     with socket.create_server(("127.0.0.1", 0)) as listener:
@@ -165,14 +164,14 @@ def test_probing_ends_when_the_peer_is_back(tcp_harness: TransportHarness, monke
             try:
                 connections.append(listener.accept()[0])
                 connections[-1].sendall(GREETING + READY_ROUTER)
-            except (TimeoutError, ConnectionError, BrokenPipeError):  # nobody, or a probe that has left already
+            except (TimeoutError, ConnectionError, BrokenPipeError):  # no connection, or a probe that has closed
                 return True
             return True
 
         until(lambda: welcome() and watcher.kinds("b") == ["up"], watcher)
         for connection in connections:
             connection.close()
-        # The first probe may pause for long, for somebody listens; the peer is back before the second.
+        # The first probe finds a listener. The long pause lets the peer reconnect before the second probe.
         monkeypatch.setattr(link, "PROBE_PAUSE", 0.3)
         until(lambda: "down" in watcher.kinds("b"), watcher)
         until(lambda: welcome() and watcher.kinds("b") == ["up", "down", "up"], watcher)
@@ -193,7 +192,7 @@ class CountedProbe(probe.Probe):
 
 
 class SilentProbe(probe.Probe):
-    """A connect nobody answers, made from an end of a pipe that never is writable: it is full."""
+    """Simulates a connection attempt that gets no response, with a socket that is full and so never writable."""
 
     made = 0
 

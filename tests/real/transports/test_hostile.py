@@ -55,7 +55,7 @@ def long_frame(flags: int, claimed: int, body: bytes) -> bytes:
 
 @pytest.fixture
 def victim(tcp_harness: TransportHarness) -> tuple[Member, Member]:
-    """The member attacked, and a peer of it."""
+    """Return the member that gets the invalid traffic, and a well-behaved peer."""
     a, b = tcp_harness.pair()
     return b, a
 
@@ -68,7 +68,7 @@ def dealer() -> Iterator[zmq.Socket[bytes]]:
 
 
 def assert_serves(victim: Member, peer: Member) -> None:
-    """The peer's connection stood all along, and still carries frames."""
+    """Check that the peer's connection was never interrupted, and still carries frames."""
     mark = random.randbytes(8)
     assert peer.transport.send("b", mark)
     until(lambda: mark in victim.frames, victim, peer)
@@ -105,7 +105,8 @@ def test_random_bytes_in_every_phase(victim: tuple[Member, Member]) -> None:
         with dial(member) as intruder:
             intruder.sendall(opening + rng.randbytes(rng.randrange(1, 3000)))
         member.iterate()
-    # Some of it is taken for an old, unversioned peer, and comes through as frames: their content protects the rest.
+    # libzmq mistakes some of the bytes for its old, unversioned protocol, and delivers them as frames. The layers above
+    # reject such frames by their content.
     assert_serves(member, peer)
 
 
@@ -121,7 +122,7 @@ def test_a_flood_of_silent_connections(victim: tuple[Member, Member]) -> None:
 
 
 def test_a_frame_that_claims_a_gigabyte(victim: tuple[Member, Member]) -> None:
-    """It is refused on its claim, before memory is set aside, and the connection with it."""
+    """The length in the header is rejected before any memory is allocated, and the connection is closed."""
     member, peer = victim
     before = resident_bytes()
     with dial_past_handshake(member) as intruder:
@@ -145,7 +146,7 @@ def test_a_frame_just_above_the_limit(victim: tuple[Member, Member], dealer: zmq
 
 
 def test_our_own_oversize_frame_is_not_sent(victim: tuple[Member, Member]) -> None:
-    """Sent, it would end the connection."""
+    """The receiver would close the connection."""
     member, peer = victim
     assert not peer.transport.send("b", b"x" * ((1 << 20) + 1))
     assert peer.transport.dropped()["oversize"] == 1
@@ -169,7 +170,7 @@ def test_a_message_of_many_parts_is_dropped_whole(
 
 
 def test_discarding_parts_is_spread_over_iterations(victim: tuple[Member, Member], dealer: zmq.Socket[bytes]) -> None:
-    """A million parts must not keep the loop from everything else."""
+    """A message with very many parts must not block the loop's other work."""
     member, peer = victim
     dealer.connect(member.transport.address)
     dealer.send_multipart([b"x"] * 5000)
@@ -186,8 +187,8 @@ def test_discarding_parts_is_spread_over_iterations(victim: tuple[Member, Member
 
 @pytest.mark.parametrize("spoke_before", [False, True])
 @pytest.mark.parametrize("kind", ["tcp", "ipc"])
-def test_a_message_without_end(tmp_path: Path, kind: str, spoke_before: bool) -> None:
-    """libzmq would keep all of it; who sends it is hung up on, and nobody else."""
+def test_an_endless_message_closes_only_its_connection(tmp_path: Path, kind: str, spoke_before: bool) -> None:
+    """libzmq would buffer all parts of a multipart message that never ends."""
     harness = TransportHarness(kind, tmp_path)
     try:
         peer, member = harness.pair()
@@ -222,7 +223,7 @@ def test_a_message_without_end(tmp_path: Path, kind: str, spoke_before: bool) ->
 def test_a_large_stream_is_not_mistaken_for_an_endless_message(
     victim: tuple[Member, Member], dealer: zmq.Socket[bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """However often it is looked at, and however late what it sent is taken."""
+    """This holds even if the connection is checked constantly, and its frames are received late."""
     member, peer = victim
     monkeypatch.setattr(incoming, "_FAST_CHECK_SECONDS", 0.0)
     monkeypatch.setattr(incoming, "_CHECK_SECONDS", 0.0)
@@ -252,7 +253,7 @@ def test_a_short_tcp_info_is_ignored(victim: tuple[Member, Member], monkeypatch:
 
 
 def test_a_flood_delays_no_peer(victim: tuple[Member, Member], dealer: zmq.Socket[bytes]) -> None:
-    """What a peer says is taken in turn with what is waiting of others, and not behind it: a heartbeat is not late."""
+    """Connections are read in turn, so a peer's heartbeat does not wait behind another connection's backlog."""
     member, peer = victim
     dealer.setsockopt(zmq.SNDHWM, 0)
     dealer.connect(member.transport.address)
@@ -267,7 +268,7 @@ def test_a_flood_delays_no_peer(victim: tuple[Member, Member], dealer: zmq.Socke
 
 
 def test_heartbeats_are_not_an_endless_message() -> None:
-    """They come for days over a connection that has nothing to say; and so may a message without end."""
+    """The heartbeats of an idle connection add up over days. A slow endless message must still be detected."""
     days = 86_400.0
     for bytes_per_second, ends in ((100, False), (1000, True)):
         caller = incoming._IncomingConnection(0.0, is_unix=False)
@@ -275,8 +276,8 @@ def test_heartbeats_are_not_an_endless_message() -> None:
         assert checks == [False, ends, ends]
 
 
-def test_a_socket_that_libzmq_has_no_time_for_is_left_alone() -> None:
-    """Each look finds more on its way, on a busy machine also of one that sends little."""
+def test_unread_bytes_count_as_an_endless_message_only_if_memory_grows() -> None:
+    """While libzmq gets no CPU time, every check finds unread bytes, even from a peer that sends little."""
     for grows, ends in ((0, False), (2 << 20, True)):
         caller = incoming._IncomingConnection(0.0, is_unix=True)
         checks = [caller.in_endless_message(1, 0.02 * check, 4 << 20, 1 + check * grows) for check in range(6)]
@@ -304,14 +305,14 @@ def test_failed_handshakes_are_counted(victim: tuple[Member, Member], dealer: zm
 def test_descriptors_are_left_to_the_rest_of_the_process(
     victim: tuple[Member, Member], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Whoever has said nothing has to go for the next one."""
+    """When file descriptors run short, connections that have sent nothing are closed to make room for new ones."""
     member, peer = victim
     assert_serves(member, peer)
     with socket.socket() as newest:
         allowed = newest.fileno() + 250
     monkeypatch.setattr(resource, "getrlimit", lambda which: (allowed, allowed))
     intruders = []
-    for _ in range(100):  # each has an end here, too
+    for _ in range(100):  # both ends of each connection use a file descriptor of this process
         intruders.append(dial(member))
         member.iterate(timeout=0.0)
     until(lambda: member.transport.dropped()["descriptors"] > 10, member)
@@ -325,7 +326,7 @@ def test_descriptors_are_left_to_the_rest_of_the_process(
 
 
 def test_a_listener_that_is_not_a_member_is_never_up() -> None:
-    """Something else took the peer's port: it accepts and says nothing, or says goodbye."""
+    """Another program has taken the peer's port. It accepts each connection, sends an HTTP error, and closes it."""
     transport = ZeroMQTransport(None)
     transport.start()
     member = Member(transport)
@@ -343,8 +344,8 @@ def test_a_listener_that_is_not_a_member_is_never_up() -> None:
     transport.close()
 
 
-def test_a_peer_that_talks_back_gains_nothing(tcp_harness: TransportHarness) -> None:
-    """What a hostile ROUTER answers to our DEALER is read a little at a time, and the rest is bounded."""
+def test_frames_that_a_peer_sends_back_are_rate_limited(tcp_harness: TransportHarness) -> None:
+    """Frames that a hostile ROUTER sends to our DEALER are read a few at a time, and the backlog is bounded."""
     a = tcp_harness.start("a")
     with zmq.Context() as context, context.socket(zmq.ROUTER) as router:
         router.setsockopt(zmq.LINGER, 0)
@@ -370,7 +371,7 @@ def test_a_peer_that_talks_back_gains_nothing(tcp_harness: TransportHarness) -> 
 
 
 def test_close_returns_after_a_flapping_peer_has_filled_the_monitor_queue() -> None:
-    """Its events fill the monitor's queue, and libzmq's thread waits for room, holding a lock that `close` needs."""
+    """When the monitor's queue is full, libzmq's thread waits for room while it holds a lock that `close` needs."""
     transport = ZeroMQTransport(None, reconnect_interval=0.001, reconnect_interval_max=0.001)
     transport.start()
     with socket.create_server(("127.0.0.1", 0)) as listener:
@@ -378,7 +379,7 @@ def test_close_returns_after_a_flapping_peer_has_filled_the_monitor_queue() -> N
         connections = 0
         try:
             while connections < 5000:
-                # The first ones come for certain, however late.
+                # The first 100 connections are certain to come, but may be late on a busy machine.
                 _welcome(listener, MAX_WAIT if connections <= 100 else 0.5)
                 connections += 1
         except TimeoutError:
@@ -390,7 +391,7 @@ def test_close_returns_after_a_flapping_peer_has_filled_the_monitor_queue() -> N
 
 
 def _welcome(listener: socket.socket, timeout: float) -> None:
-    """Shake hands with whoever dials, and hang up."""
+    """Accept one connection, complete the handshake, and close the connection."""
     listener.settimeout(timeout)
     accepted, _ = listener.accept()
     with accepted:

@@ -1,4 +1,4 @@
-"""Inline connections: invalid responses, and the pool that lends the connections."""
+"""The connections for inline calls (sent from the caller's thread): invalid responses, and the connection pool."""
 
 import errno
 import gc
@@ -17,7 +17,7 @@ LONGEST = 100
 
 @pytest.fixture
 def ends(monkeypatch):
-    """The other end of each connection that is dialled."""
+    """Return a list that collects the server's end of each new connection."""
     made = []
 
     def dial(endpoint):

@@ -39,7 +39,7 @@ def events_by(network: MemoryNetwork, now: float) -> list[tuple[str, str, str]]:
 def trace(
     seed: int, meddle: Callable[[MemoryNetwork, int], None] = lambda network, step: None
 ) -> list[tuple[str, bytes]]:
-    """What arrives where in 400 steps of three members that all talk."""
+    """Let three members send to each other for 400 steps, and return each delivered frame with its receiver."""
     network = network_of("abc", seed, WILD)
     arrived: list[tuple[str, bytes]] = []
     for step in range(400):
@@ -53,13 +53,13 @@ def trace(
     return arrived
 
 
-def test_the_same_seed_the_same_run() -> None:
+def test_the_same_seed_gives_the_same_run() -> None:
     assert trace(1) == trace(1)
     assert trace(1) != trace(2)
 
 
 def test_the_same_run_in_another_process() -> None:
-    """Neither the hash seed of the interpreter nor anything else of the process may show."""
+    """A run must not depend on the interpreter's hash seed, or on any other state of the process."""
     script = (
         "import hashlib, sys; sys.path[:0] = sys.argv[1].split(':'); sys.path.append(sys.argv[2])\n"
         "from test_memory import trace\n"
@@ -80,7 +80,7 @@ def test_the_same_run_in_another_process() -> None:
 
 
 def test_taking_a_fault_away_changes_no_other_link() -> None:
-    """So a failing run can be made smaller, fault by fault."""
+    """This allows shrinking a failing run by removing one fault at a time."""
 
     def cut_early(network: MemoryNetwork, step: int) -> None:
         if step == 10:
@@ -95,12 +95,12 @@ def test_taking_a_fault_away_changes_no_other_link() -> None:
     assert without(plain, b"ab") == without(faulty, b"ab")
     of_link = [[frame for _, frame in run if frame.startswith(b"ab")] for run in (plain, faulty)]
     assert len(of_link[1]) < len(of_link[0])
-    # And once healed, the link's own frames meet the fate they would have met.
+    # After the link has healed, it delivers and loses the same frames as in the run without the cut.
     late = [sorted(frame for frame in run if int(frame[2:]) >= 60) for run in of_link]
     assert late[0] == late[1]
 
 
-def test_without_faults_all_arrive_at_once_in_order() -> None:
+def test_without_faults_all_frames_arrive_immediately_and_in_order() -> None:
     network = network_of("ab")
     sent = [b"%d" % number for number in range(50)]
     assert all(network.send(2.0, "a", "b", frame) for frame in sent)
@@ -132,7 +132,7 @@ def test_a_one_way_cut() -> None:
     network = network_of("ab", faults=LinkFaults(delay=0.1))
     network.send(2.0, "a", "b", b"under way")
     network.cut("a", "b")
-    assert network.send(2.0, "a", "b", b"cut"), "the sender does not know"
+    assert network.send(2.0, "a", "b", b"cut"), "the sender must not notice the cut"
     network.send(2.0, "b", "a", b"other way")
     assert network.due(3.0) == [("a", b"other way")]
     assert network.dropped["cut"] == 2
@@ -149,7 +149,7 @@ def reachable(network: MemoryNetwork, names: str) -> set[str]:
     return {what.decode() for _, what in network.due(6.0) if isinstance(what, bytes)}
 
 
-def test_partition_replaces_the_one_before() -> None:
+def test_a_partition_replaces_the_previous_partition() -> None:
     network = network_of("abcde")
     network.partition("ab", "cd")
     assert reachable(network, "abcde") == {"ab", "ba", "cd", "dc"}
@@ -165,7 +165,7 @@ def test_isolate() -> None:
     assert reachable(network, "abc") == {"ac", "ca"}
 
 
-def test_a_link_holds_so_many_frames() -> None:
+def test_the_queue_of_a_link_is_bounded() -> None:
     network = network_of("ab", faults=LinkFaults(delay=0.1), queue_frames=3)
     assert [network.send(2.0, "a", "b", b"x") for _ in range(5)] == [True, True, True, False, False]
     assert network.dropped["queue_full"] == 2
@@ -207,7 +207,7 @@ def test_a_restarted_member_gets_no_frames_from_before_its_restart() -> None:
 
 
 def test_a_death_behind_a_cut_is_not_noticed() -> None:
-    """What a member cannot see must not depose a leader."""
+    """A member must not depose a leader because of a death that it could not have observed."""
     for cut in (("a", "b"), ("b", "a")):
         network = network_of("ab")
         network.cut(*cut)
@@ -218,8 +218,8 @@ def test_a_death_behind_a_cut_is_not_noticed() -> None:
         assert events_by(network, 9.0) == [("a", UP, "b"), ("b", UP, "a")]
 
 
-def test_proof_needs_an_answer() -> None:
-    """The connection ended, and before anything could be refused the network was cut: DOWN, and no more."""
+def test_gone_needs_a_refused_connection() -> None:
+    """The network is cut after the connection ends but before a probe can be refused, so the peer is only DOWN."""
     network = network_of("ab", gone_delay=1)
     network.kill(2.0, "b")
     network.isolate("b")
@@ -249,7 +249,7 @@ def test_joining_behind_a_cut_is_noticed_once_healed() -> None:
 
 
 def test_three_threads_talk_through_faults() -> None:
-    """Everybody repeats until everybody has heard from everybody, over a bad network."""
+    """On a lossy network, each member resends until all members have received a frame from all others."""
     network = MemoryNetwork(9, faults=LinkFaults(delay=0.001, loss=0.3))
     heard: dict[str, set[bytes]] = {name: set() for name in "abc"}
     deadline = threading.Event()
@@ -258,7 +258,7 @@ def test_three_threads_talk_through_faults() -> None:
         transport = MemoryTransport(network, name)
         transport.start()
         transport.set_peers(dict.fromkeys(set("abc") - {name}, ""))
-        # Those who have heard enough still talk, for the others.
+        # A member that has received both frames keeps sending, because the others may still lack its frame.
         while not all(len(frames) == 2 for frames in heard.values()) and not deadline.is_set():
             for peer in sorted(set("abc") - {name}):
                 transport.send(peer, name.encode())
@@ -290,7 +290,7 @@ def test_a_killed_transport_is_dead_and_harmless() -> None:
     assert not b.transport.send("a", b"from the dead")
     successor = MemoryTransport(network, "b", lambda: clock[0])
     successor.start()
-    # The old one's close is not the new one's.
+    # Closing the killed transport must not affect its successor.
     b.transport.close()
     assert network.alive("b")
     a.iterate(0.0)
@@ -300,7 +300,7 @@ def test_a_killed_transport_is_dead_and_harmless() -> None:
     assert successor.receive(10) == [(b"a", b"x")]
 
 
-def test_an_inbox_holds_so_many_frames() -> None:
+def test_an_inbox_is_bounded() -> None:
     network = MemoryNetwork()
     a, b = MemoryTransport(network, "a"), MemoryTransport(network, "b", queue_frames=2)
     for transport, peer in ((a, "b"), (b, "a")):
@@ -308,12 +308,12 @@ def test_an_inbox_holds_so_many_frames() -> None:
         transport.set_peers({peer: ""})
     for _ in range(5):
         assert a.send("b", b"x")
-        a.poll(0.0)  # delivers for everybody
+        a.poll(0.0)  # any member's poll delivers the frames of all members
     assert b.dropped()["queue_full"] == 3
     assert b.receive(10) == [(b"a", b"x"), (b"a", b"x")]
 
 
-def test_a_frame_in_flight_ends_a_sleep_when_it_is_due() -> None:
+def test_a_delayed_frame_arrives_when_it_is_due() -> None:
     network = MemoryNetwork(faults=LinkFaults(delay=0.05))
     a, b = MemoryTransport(network, "a"), MemoryTransport(network, "b")
     for transport, peer in ((a, "b"), (b, "a")):

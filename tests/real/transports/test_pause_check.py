@@ -1,4 +1,7 @@
-"""Distinguishes a paused process from a busy one: libzmq sends its greeting only in a busy process."""
+"""`PauseCheck` distinguishes a paused process from a busy one by opening a new connection to it.
+
+libzmq's own thread sends a greeting even while the application is busy. A paused process sends nothing.
+"""
 
 from __future__ import annotations
 
@@ -49,7 +52,7 @@ class ManualCheck:
         self.planned += 1
 
     def poll(self) -> None:
-        """Take the next answer."""
+        """Poll until the check has handled the next event of its sockets."""
         before = self.planned
         while self.planned == before:
             self.poller.poll(MAX_WAIT)
@@ -65,7 +68,7 @@ class ManualCheck:
 
 @pytest.fixture(params=["tcp", "ipc"])
 def listener(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[socket.socket]:
-    """The system takes connections for it, and it says nothing: as a process that is stopped."""
+    """Return a socket that behaves like a paused process: the kernel accepts connections, but nothing is sent."""
     if request.param == "tcp":
         made = socket.create_server(("127.0.0.1", 0))
     else:
@@ -89,7 +92,7 @@ def test_no_greeting_means_paused(listener: socket.socket) -> None:
     assert check.reports == [PROCESS_PAUSED] and check.finished
 
 
-def test_a_greeting_needs_a_round_trip_too(listener: socket.socket) -> None:
+def test_the_time_to_connect_extends_the_wait_for_a_greeting(listener: socket.socket) -> None:
     check = ManualCheck(target_of(listener))
     check.now += 0.3  # until the connection was made
     check.poll()
@@ -102,11 +105,11 @@ def test_a_greeting_needs_a_round_trip_too(listener: socket.socket) -> None:
 
 @pytest.mark.parametrize("answer", [b"\xff", b""])
 def test_a_peer_that_responds_is_not_paused(listener: socket.socket, answer: bytes) -> None:
-    """Also one that hangs up, as a proxy that has nobody behind it."""
+    """Closing the connection also counts as a response. A proxy without a backend does that."""
     check = ManualCheck(target_of(listener))
     check.poll()
     with listener.accept()[0] as connection:
-        assert connection.recv(64)[:1] == b"\xff", "some proxies wait until the caller has spoken"
+        assert connection.recv(64)[:1] == b"\xff", "the check must send first, because some proxies wait for that"
         connection.sendall(answer)
     check.poll()
     assert check.finished
@@ -114,7 +117,7 @@ def test_a_peer_that_responds_is_not_paused(listener: socket.socket, answer: byt
     assert not check.reports
 
 
-def test_the_second_call_may_be_the_one_that_is_answered(listener: socket.socket) -> None:
+def test_a_greeting_on_the_second_connection_counts(listener: socket.socket) -> None:
     check = ManualCheck(target_of(listener))
     check.poll()
     check.advance(REDIAL)
@@ -149,7 +152,7 @@ def test_a_check_that_is_always_late_reports_nothing(listener: socket.socket) ->
 
 
 class Unanswered(Greeting):
-    """Nobody takes the connection, nor refuses it: an end of a pipe that never is writable, as it is full."""
+    """Simulates a connection that is neither accepted nor refused, with a socket that is full and so never writable."""
 
     made = 0
 
@@ -188,7 +191,7 @@ def test_silence_does_not_count_while_bulk_data_arrives(listener: socket.socket,
     assert check.reports == reports
 
 
-def test_a_refusal_is_left_to_others(tmp_path: Path) -> None:
+def test_a_refused_connection_ends_the_check_without_a_report(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         target = target_of(listener)
     check = ManualCheck(target)
@@ -207,7 +210,7 @@ def test_without_a_file_descriptor_nothing_is_reported(monkeypatch: pytest.Monke
     assert check.finished and not check.reports
 
 
-def test_a_member_with_keys_greets_everybody() -> None:
+def test_a_member_with_keys_greets_an_unauthenticated_peer() -> None:
     """The greeting comes before the handshake."""
     transport = ZeroMQTransport("tcp://127.0.0.1:0", keys=coord.Keys("17" * 32))
     transport.start()
@@ -220,7 +223,7 @@ def test_a_member_with_keys_greets_everybody() -> None:
         transport.close()
 
 
-# The transport itself.
+# The remaining tests run the check through a transport.
 
 
 @pytest.fixture(params=["tcp", "ipc"])
@@ -275,7 +278,7 @@ def test_a_peer_is_removed_during_a_check(socket_harness: TransportHarness) -> N
     assert a.kinds("b") == ["up"]
 
 
-def test_in_memory() -> None:
+def test_the_memory_network_reports_paused_and_unreachable_peers() -> None:
     network = MemoryNetwork()
     for name in "abc":
         network.join(0.0, name)

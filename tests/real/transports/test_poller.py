@@ -1,4 +1,4 @@
-"""Sleeping and waking, with an eventfd and with the fallback to a pipe."""
+"""`Poller` runs handlers and loses no wake-up, with an eventfd and with the fallback to a pipe."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def test_a_handler_forgotten_by_an_earlier_one_does_not_run(poller: Poller) -> N
             os.close(fd)
 
 
-def test_no_wake_is_lost_and_many_are_one(poller: Poller) -> None:
+def test_wakes_may_be_merged_but_are_never_lost(poller: Poller) -> None:
     rounds = 3000
     latest = [0]
     done = threading.Semaphore(0)
@@ -88,7 +88,7 @@ def test_no_wake_is_lost_and_many_are_one(poller: Poller) -> None:
 
 
 class WokenWhileParking(Poller):
-    """Somebody calls `wake` in the very moment before the owner says that it is parked."""
+    """Calls `wake` just before the polling thread sets the flag that shows that it is asleep."""
 
     @property
     def _parked(self) -> bool:
@@ -103,7 +103,7 @@ class WokenWhileParking(Poller):
     _is_parked = False
 
 
-def test_a_wake_in_the_worst_moment() -> None:
+def test_a_wake_just_before_the_sleep_is_not_lost() -> None:
     poller = WokenWhileParking()
     started = time.monotonic()
     poller.poll(MAX_WAIT * 3)
@@ -111,8 +111,8 @@ def test_a_wake_in_the_worst_moment() -> None:
     poller.close()
 
 
-def test_waking_a_sleeper_that_is_full_of_wake_ups(poller: Poller) -> None:
-    """The descriptor takes so many; those that no longer fit are not needed."""
+def test_a_poll_returns_after_many_unread_wake_ups(poller: Poller) -> None:
+    """The file descriptor buffers a limited number of wake-ups. Any that do not fit are redundant."""
     poller._parked = True
     for _ in range(70_000 // 8 + 10):
         poller.wake()
@@ -124,7 +124,7 @@ def test_waking_a_sleeper_that_is_full_of_wake_ups(poller: Poller) -> None:
 
 
 def test_a_paused_waker_does_not_block_other_wakers(poller: Poller, monkeypatch: pytest.MonkeyPatch) -> None:
-    """As one does that a signal handler has interrupted just there."""
+    """A thread pauses inside `wake` if a signal handler interrupts it there."""
     stands, go_on, write = threading.Event(), threading.Event(), nonblocking.write
 
     def write_later(fd: int, data: bytes) -> int:
@@ -142,7 +142,7 @@ def test_a_paused_waker_does_not_block_other_wakers(poller: Poller, monkeypatch:
     other.start()
     other.join(MAX_WAIT)
     assert not other.is_alive()
-    # Nor does a thread write into a file that has since got the number.
+    # The file descriptor stays open until the paused thread has written, so that no other file can reuse its number.
     fd = poller._ends.write_fd
     poller.close()
     assert os.fstat(fd)
@@ -153,7 +153,7 @@ def test_a_paused_waker_does_not_block_other_wakers(poller: Poller, monkeypatch:
 
 
 def test_a_wake_after_close_writes_nowhere(poller: Poller) -> None:
-    """Its descriptor may be somebody's file by now."""
+    """Another file may have reused the poller's file descriptor."""
     poller.close()
     poller.close()
     read_fd, write_fd = os.pipe()

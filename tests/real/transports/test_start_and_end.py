@@ -41,7 +41,7 @@ def test_a_port_in_use() -> None:
         address = f"tcp://127.0.0.1:{other.getsockname()[1]}"
         text = start_error(address)
     assert f"another process listens on {address}" in text
-    # Nothing of the failed start is in the way of the next one.
+    # The failed start leaves nothing behind that blocks the next start.
     transport = ZeroMQTransport(address)
     transport.start()
     transport.close()
@@ -58,7 +58,7 @@ def test_a_name_without_address(name: str) -> None:
     assert "tcp://127.0.0.1:7400" in text
 
 
-def test_a_path_in_no_directory(tmp_path: Path) -> None:
+def test_a_path_in_a_missing_directory(tmp_path: Path) -> None:
     assert "does not exist" in start_error(f"ipc://{tmp_path}/no/a.sock")
 
 
@@ -67,8 +67,8 @@ def test_a_path_under_a_file(tmp_path: Path) -> None:
     assert "cannot use" in start_error(f"ipc://{tmp_path}/file/a.sock")
 
 
-def test_a_path_that_is_a_file_of_the_users(tmp_path: Path) -> None:
-    """libzmq would remove it."""
+def test_a_regular_file_at_the_path_is_rejected_and_kept(tmp_path: Path) -> None:
+    """libzmq would delete the file."""
     precious = tmp_path / "precious"
     precious.write_text("data")
     assert "is not a socket" in start_error(f"ipc://{precious}")
@@ -76,7 +76,7 @@ def test_a_path_that_is_a_file_of_the_users(tmp_path: Path) -> None:
     assert [path.name for path in tmp_path.iterdir()] == ["precious"]
 
 
-def test_a_lock_file_of_the_users_is_left_alone(tmp_path: Path) -> None:
+def test_a_lock_file_with_foreign_content_is_left_alone(tmp_path: Path) -> None:
     lock = tmp_path / "a.sock.lock"
     lock.write_text("mine")
     transport = ZeroMQTransport(f"ipc://{tmp_path}/a.sock")
@@ -86,7 +86,7 @@ def test_a_lock_file_of_the_users_is_left_alone(tmp_path: Path) -> None:
 
 
 def test_a_lock_file_removed_in_the_moment_it_is_locked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The one who held it before removes it when done: a lock on the removed file would keep nobody out."""
+    """The previous holder deletes the file when it stops. A lock on the deleted file would exclude no other process."""
     lock = tmp_path / "a.sock.lock"
     real, calls = fcntl.flock, [0]
 
@@ -104,8 +104,8 @@ def test_a_lock_file_removed_in_the_moment_it_is_locked(tmp_path: Path, monkeypa
     transport.close()
 
 
-def test_a_path_served_by_a_program_that_knows_no_lock(tmp_path: Path) -> None:
-    """libzmq would take it over, and the other would serve nobody any more."""
+def test_a_path_served_by_a_program_without_a_lock_file_is_rejected(tmp_path: Path) -> None:
+    """libzmq would replace the socket file, and the other program would get no more connections."""
     path = tmp_path / "a.sock"
     with socket.socket(socket.AF_UNIX) as other:
         other.bind(str(path))
@@ -184,7 +184,7 @@ def test_a_libzmq_with_known_vulnerabilities_is_refused(monkeypatch: pytest.Monk
 def test_a_peer_with_an_invalid_address_is_skipped(
     socket_harness: TransportHarness, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Other members say where they are, and may say nonsense: that costs the connection to them, and no other."""
+    """Members advertise their own addresses. An invalid address affects only the connection to that member."""
     a, b = socket_harness.pair()
     c = socket_harness.start("c")
     nonsense = dict(zip("defgh", ("tcp://10.0.0.1", "", "tcp://*:1", "ipc://", "ipc://" + "x" * 200), strict=True))
@@ -203,7 +203,7 @@ def test_a_peer_with_an_invalid_address_is_skipped(
 def test_without_descriptors_a_peer_is_tried_again(
     tcp_harness: TransportHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The host app may have used up all of them for a while."""
+    """The application may temporarily have used up all file descriptors."""
     a, b = tcp_harness.start("a"), tcp_harness.start("b")
     failures = [0]
 
@@ -264,7 +264,7 @@ def test_many_starts_leave_nothing_behind(tmp_path: Path) -> None:
 
 
 def counted() -> tuple[int, int]:
-    """Descriptors and threads of this process, libzmq's included."""
+    """Return the numbers of file descriptors and threads in this process, including those of libzmq."""
     return len(os.listdir("/proc/self/fd")), len(os.listdir("/proc/self/task"))
 
 
@@ -285,7 +285,7 @@ def test_an_unclosed_transport_does_not_hang_the_process(ending: str) -> None:
     assert run.returncode == 0, run.stderr
 
 
-def test_a_child_that_abandons_disturbs_nobody(tmp_path: Path) -> None:
+def test_a_child_that_abandons_the_transport_does_not_disturb_its_parent(tmp_path: Path) -> None:
     process = OtherProcess("forking_process.py", f"ipc://{tmp_path}/a.sock")
     try:
         assert process.ask("fork and exit") == "0"

@@ -12,7 +12,7 @@ from support.member_processes import Group, MemberProcess
 from support.safety import check_states
 from support.waiting import until
 
-#: Enough for each thing learned to have been written down many times over.
+#: The number of writes that a test waits for after each step, so that the step's effects are in the log by then.
 WRITES = 40
 
 

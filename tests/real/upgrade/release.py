@@ -1,7 +1,7 @@
-"""The release to come: a copy of this one that speaks one protocol version more, and has something new in it.
+"""Builds a hypothetical next release: a copy of the current one with the next protocol version and a new command.
 
-What is new is a command, `put_reversed`, which the present release does not know. It stands for whatever a later
-version may bring, and shows what adding that takes; see CONTRIBUTING.md.
+The command, `put_reversed`, represents any feature that a later version may add. It also shows the steps for adding a
+command; see CONTRIBUTING.md.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import coord
 from coord._consensus.wire.version import NEWEST
 
 NEXT = NEWEST + 1
-#: No operation of the present release has it.
+#: An operation number that the current release does not use.
 OPERATION = 47
 
 _COMMAND = f'''
@@ -46,7 +46,7 @@ _APPLY = """        elif operation == commands.PUT_REVERSED:
 
 
 def make_next(directory: Path) -> Path:
-    """Write the next release to `directory`, and return what to put on the path of modules."""
+    """Write the next release to `directory`, and return the entry for `PYTHONPATH`."""
     shutil.copytree(Path(coord.__file__).parent, directory / "coord")
     _edit(directory / "coord/_consensus/wire/version.py", f"\nNEWEST = {NEWEST}\n", f"\nNEWEST = {NEXT}\n")
     _edit(

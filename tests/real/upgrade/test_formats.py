@@ -42,7 +42,7 @@ def newer_snapshot(data: bytes) -> bytes:
     return begin + description + struct.pack("<II8s", len(description), zlib.crc32(description), end)
 
 
-#: What of the data directory is newer, how it is made so, and what the error says of it.
+#: For each kind of file, the function that converts it to a newer format, and the pattern of the expected error.
 NEWER: dict[str, tuple[Callable[[bytes], bytes], str]] = {
     "identity": (
         newer_identity,
@@ -81,7 +81,7 @@ def test_a_file_of_a_newer_format_is_refused_and_not_touched(what: str) -> None:
 
 @pytest.mark.parametrize("what", ["identity", "segment"])
 def test_a_corrupt_version_is_reported_as_damage(what: str) -> None:
-    """One flipped bit: the checksum tells it from a newer format."""
+    """The checksum distinguishes a flipped bit from a newer format."""
     files = samples.write_directory().files
     name, data = files[what]
     changed = bytearray(data)
@@ -107,7 +107,7 @@ def test_a_snapshot_with_a_corrupt_version_is_set_aside() -> None:
 
 @pytest.fixture
 def newer_directory(tmp_path: Path) -> Path:
-    """A data directory of a group of one, stopped, whose log is of a newer format."""
+    """Return the data directory of a stopped single-member group whose log has a newer format."""
     with coord.Node(data_dir=tmp_path / "data", registry=None) as node:
         node.config["k"] = 1
     for path in (tmp_path / "data").glob("wal-*"):
@@ -147,12 +147,12 @@ def test_a_newer_state_is_refused_by_its_version() -> None:
 
 @pytest.mark.parametrize("readers", [records._HEADER_READERS, directory._READERS, snapshots._READERS, state._READERS])
 def test_the_newest_format_has_a_reader(readers: dict[int, object]) -> None:
-    """Each format has a table of readers, by version; what is written is the newest."""
+    """Each format has a table of readers by version. The newest version is the one that coord writes."""
     assert max(readers) in (records.FORMAT_VERSION, directory.FORMAT_VERSION, state.FORMAT_VERSION)
 
 
 def test_an_older_version_is_read_by_its_own_reader(monkeypatch: pytest.MonkeyPatch) -> None:
-    """As it will be: today's is then the older one."""
+    """Simulates a later release, for which the current format is the older version."""
     files = samples.write_directory().files
     name, data = files["identity"]
     monkeypatch.setitem(directory._READERS, directory.FORMAT_VERSION + 1, lambda row: directory._read_1(row[:-1]))

@@ -11,7 +11,7 @@ import pytest
 
 import coord
 
-#: Those workers pass these as keyword arguments to their own classes, so the names must match exactly.
+#: Old workers pass these fields as keyword arguments to their own classes, so the names must match exactly.
 STATUS = """name group cluster_id role term leader commit_index applied_index last_index first_index state_hash members
 quorum_ok loop_lag started_at"""
 MEMBER = "name address voter alive match_index lag last_contact incarnation"

@@ -44,12 +44,12 @@ def test_a_rolling_upgrade_under_load(group: Group, next_release: Path) -> None:
         for name in order:
             assert cluster_versions(group) == {NEWEST}
             install(group[name], next_release)
-            # Serving at every step, whatever stands in the middle of the upgrade.
+            # The group must accept writes at every step of the upgrade.
             load.wait(history.acknowledged + WRITES)
             wait_for(f"{name} is known to speak {NEXT}", advertises(group, name, NEXT), group)
             if name != last:
                 load.wait(history.acknowledged + WRITES)
-                assert cluster_versions(group) == {NEWEST}, "in force before all members speak it"
+                assert cluster_versions(group) == {NEWEST}, "the version rose before all members support it"
                 for member in group.alive:
                     if member.call("versions")["own"] == NEXT:
                         with pytest.raises(coord.ConfigurationError, match="not before"):
@@ -77,7 +77,7 @@ def test_an_upgrade_can_be_rolled_back_until_the_last_member(group: Group, next_
         install(group["c"], next_release)
         wait_for("c is known to speak more", advertises(group, "c", NEXT), group)
         load.wait(history.acknowledged + WRITES)
-        assert cluster_versions(group) == {NEWEST}, "in force, though one member went back"
+        assert cluster_versions(group) == {NEWEST}, "the version rose although one member was rolled back"
         install(group["b"], None)
         install(group["c"], None)
         for name in "bc":
@@ -103,7 +103,7 @@ def test_all_members_reject_a_command_before_its_version_is_active(group: Group,
     assert group["a"].call("put_reversed_unchecked", key="new/early", value="x")[0] == OK
     group["b"].kill()
     group["b"].start()
-    assert group["b"].call("put_reversed_unchecked", key="new/early", value="y")[0] == OK, "a start forgot the version"
+    assert group["b"].call("put_reversed_unchecked", key="new/early", value="y")[0] == OK, "a restart lost the version"
     check_states(group.settled())
 
 
@@ -114,7 +114,7 @@ def upgrade(group: Group, next_release: Path) -> None:
 
 
 def test_an_older_release_refuses_to_start_after_the_upgrade(group: Group, next_release: Path) -> None:
-    """It finds the version in its own log, and does not start; the others go on, and it may come back as it was."""
+    """The member finds the newer version in its own log. The others continue, and it can rejoin after an upgrade."""
     upgrade(group, next_release)
     with pytest.raises(
         coord.IdentityError, match=rf"uses protocol version {NEXT}, .* supports only up to {NEWEST}\. .*Install"
@@ -133,7 +133,7 @@ def test_an_older_release_refuses_to_start_after_the_upgrade(group: Group, next_
 def test_an_older_member_with_a_stale_log_is_rejected_by_its_peers(
     group: Group, next_release: Path, tmp_path: Path
 ) -> None:
-    """Its own log ends before the upgrade, so it can only learn the reason from its peers."""
+    """The member's log ends before the upgrade, so it can only learn the reason from its peers."""
     group["c"].call("put", key="k", value=0)
     group["c"].kill()
     group["c"].copy_data(tmp_path / "before")

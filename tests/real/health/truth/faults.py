@@ -173,7 +173,7 @@ def drop_hook(group):
 
 
 def drop_hook_before_snapshot(group):
-    """A command finds the election only until the next snapshot, so judge the state that lasts."""
+    """A command finds the election only until the next snapshot, so force a snapshot before the check."""
     drop_hook(group)
     with coord.connect(group.settings("a")["COORD_ENDPOINTS"]) as client:
         for _ in range(80):

@@ -1,4 +1,7 @@
-"""Compares the tools' answers with the ground truth. No rule here depends on a particular fault."""
+"""Compares the diagnostic tools' answers with the outcomes of the workers' calls (the ground truth).
+
+No rule here depends on a particular fault.
+"""
 
 import re
 

@@ -41,7 +41,7 @@ def has_effect(found, breaks=()):
     """Return whether the calls in `breaks` fail on all hosts, and each other call succeeds on some host."""
     others = set() if "write" in breaks else {*CALLS, "lead"} - set(breaks)
     broken = set.intersection(*(truth.fails for truth in found.values()))
-    # The judge cannot refute a claim about a host whose writes succeed only sometimes.
+    # `judge` cannot refute a claim about a host whose writes succeed only sometimes.
     is_steady = all("write" in truth.works | truth.fails for truth in found.values())
     return is_steady and broken >= set(breaks) and not broken & others
 

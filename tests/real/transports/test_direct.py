@@ -15,7 +15,7 @@ from coord.transports import curve, direct
 from coord.transports.zeromq import ZeroMQTransport
 from support.transport_harness import Member, TransportHarness, until
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only there")
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="direct connections exist only on Linux")
 
 
 @pytest.fixture(params=["tcp direct", "ipc direct"])

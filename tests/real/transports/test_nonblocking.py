@@ -69,8 +69,8 @@ def test_a_missing_library_or_function_is_not_found():
     assert nonblocking.find("no such library", "send") is nonblocking.find(None, "no_such_function") is None
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="the usual calls stand in")
-@pytest.mark.skipif(not getattr(sys, "_is_gil_enabled", lambda: True)(), reason="platform: there is no lock to keep")
+@pytest.mark.skipif(sys.platform != "linux", reason="other systems use the calls that release the GIL")
+@pytest.mark.skipif(not getattr(sys, "_is_gil_enabled", lambda: True)(), reason="platform: this Python has no GIL")
 def test_the_calls_do_not_release_the_gil(pair, dealers):
     dealers[0].connect("inproc://other")
     send, receive = link.sender(dealers[0]), nonblocking.receiver()

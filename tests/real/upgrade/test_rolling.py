@@ -46,7 +46,7 @@ def test_a_rolling_upgrade_under_load(group: Group, next_release: Path) -> None:
             install(group[name], next_release)
             # The group must accept writes at every step of the upgrade.
             load.wait(history.acknowledged + WRITES)
-            wait_for(f"{name} is known to speak {NEXT}", advertises(group, name, NEXT), group)
+            wait_for(f"{name} advertises version {NEXT}", advertises(group, name, NEXT), group)
             if name != last:
                 load.wait(history.acknowledged + WRITES)
                 assert cluster_versions(group) == {NEWEST}, "the version rose before all members support it"
@@ -70,18 +70,18 @@ def test_an_upgrade_can_be_rolled_back_until_the_last_member(group: Group, next_
     with Workload(group, history, 2) as load:
         for name in "ab":
             install(group[name], next_release)
-            wait_for(f"{name} is known to speak {NEXT}", advertises(group, name, NEXT), group)
+            wait_for(f"{name} advertises version {NEXT}", advertises(group, name, NEXT), group)
         install(group["a"], None)
-        wait_for("a is known to speak less", advertises(group, "a", NEWEST), group)
+        wait_for("a advertises the older version", advertises(group, "a", NEWEST), group)
         load.wait(history.acknowledged + WRITES)
         install(group["c"], next_release)
-        wait_for("c is known to speak more", advertises(group, "c", NEXT), group)
+        wait_for("c advertises the newer version", advertises(group, "c", NEXT), group)
         load.wait(history.acknowledged + WRITES)
         assert cluster_versions(group) == {NEWEST}, "the version rose although one member was rolled back"
         install(group["b"], None)
         install(group["c"], None)
         for name in "bc":
-            wait_for(f"{name} is known to speak less", advertises(group, name, NEWEST), group)
+            wait_for(f"{name} advertises the older version", advertises(group, name, NEWEST), group)
         load.wait(history.acknowledged + WRITES)
     load.check()
     assert cluster_versions(group) == {NEWEST}
@@ -93,7 +93,7 @@ def test_all_members_reject_a_command_before_its_version_is_active(group: Group,
     install(group["a"], next_release)
     install(group["b"], next_release)
     for name in "ab":
-        wait_for(f"{name} is known to speak {NEXT}", advertises(group, name, NEXT), group)
+        wait_for(f"{name} advertises version {NEXT}", advertises(group, name, NEXT), group)
     status, reason = group["a"].call("put_reversed_unchecked", key="new/early", value="x")
     assert (status, reason) == (BAD_COMMAND, f"no operation has the number {OPERATION}")
     check_states(group.settled())

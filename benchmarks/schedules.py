@@ -27,7 +27,8 @@ from coord._records.timetable import Timetable
 
 sys.path.append(str(ROOT / "tests"))
 
-from real.jobs.schedules.fleet import Fleet
+from real.jobs.schedules.driver import ScheduleDriver, command_harness
+from support.harness import Harness
 from support.waiting import until
 
 SETUPS = "processes", "uvicorn", "gunicorn", "gunicorn-preload", "etcd"
@@ -53,9 +54,9 @@ def table(heading: str, rows: Iterable[str]) -> None:
         print(f"| {row} |", flush=True)
 
 
-def check(fleet: Fleet) -> None:
-    if fleet.duplicates() or fleet.overlaps():
-        raise Failed(f"{fleet.kind}: duplicates {fleet.duplicates()}, overlaps {fleet.overlaps()}\n{fleet.log()}")
+def check(driver: ScheduleDriver) -> None:
+    if driver.duplicates() or driver.overlaps():
+        raise Failed(f"{driver.kind}: duplicates {driver.duplicates()}, overlaps {driver.overlaps()}\n{driver.log()}")
 
 
 def spread(workers: int) -> list[int]:
@@ -85,36 +86,37 @@ def apscheduler(offset: float) -> Iterator[list[tuple[int, float]]]:
 def steady(setups: Sequence[str], workers: int, seconds: int) -> None:
     """Run all setups and APScheduler concurrently with a period of 1 s. Their due times alternate."""
     with ExitStack() as stack:
-        fleets, offset = [], 1 / (len(setups) + 1)
+        drivers, offset = [], 1 / (len(setups) + 1)
         baseline = stack.enter_context(apscheduler(offset))
         for number, kind in enumerate(setups):
             machines = [4] if kind == "uvicorn" else spread(workers)
-            fleets.append(stack.enter_context(Fleet(kind, machines, clock_offset=number * offset)))
-            fleets[-1].start()
+            harness = stack.enter_context(command_harness())
+            drivers.append(ScheduleDriver(harness, kind, machines, clock_offset=number * offset))
+            drivers[-1].start()
         first = math.ceil(time.time() + SETTLE_SECONDS)
         time.sleep(first + seconds + 1 - time.time())
         rows = []
-        for fleet in fleets:
-            runs = [run for run in fleet.events("start") if first <= run.due < first + seconds]
+        for driver in drivers:
+            runs = [run for run in driver.events("start") if first <= run.due < first + seconds]
             distinct = len({run.due for run in runs})
-            counts = sum(fleet.machines), len(runs), len(runs) - distinct, seconds - distinct, len(fleet.overlaps())
-            rows.append(" | ".join([fleet.kind, *map(str, counts), percentiles(run.time - run.due for run in runs)]))
+            counts = sum(driver.machines), len(runs), len(runs) - distinct, seconds - distinct, len(driver.overlaps())
+            rows.append(" | ".join([driver.kind, *map(str, counts), percentiles(run.time - run.due for run in runs)]))
         delays = [delay for second, delay in baseline if first <= second < first + seconds]
         rows.append(f"APScheduler | 1 | {len(delays)} | - | {seconds - len(delays)} | - | {percentiles(delays)}")
         table(
             f"period 1 s, {seconds} s | workers | runs | duplicates | missing | overlaps | delay p50 | p99 | max", rows
         )
-        for fleet in fleets:
-            check(fleet)
+        for driver in drivers:
+            check(driver)
 
 
-def restart(label: str, fleet: Fleet) -> str:
+def restart(label: str, driver: ScheduleDriver) -> str:
     """Start the workers, and return a row with the number of runs that catch up after the outage."""
-    launched, earlier = time.time(), len(fleet.events("start"))
-    fleet.start()
+    launched, earlier = time.time(), len(driver.events("start"))
+    driver.start()
     time.sleep(RESTART_SECONDS)
-    check(fleet)
-    if not (runs := fleet.events("start")[earlier:]):
+    check(driver)
+    if not (runs := driver.events("start")[earlier:]):
         return f"{label} | 0 | -"
     return f"{label} | {sum(run.due <= runs[0].time for run in runs)} | {runs[0].time - launched:.2f} s"
 
@@ -122,37 +124,43 @@ def restart(label: str, fleet: Fleet) -> str:
 @contextmanager
 def outage(periods: int) -> Iterator[None]:
     """Keep all workers of a job down during the block, and for at least `periods` periods of 1 s."""
-    with Fleet("processes", [1, 1, 1]) as fleet:
-        fleet.start()
-        fleet.wait(lambda: fleet.events("end"), "a run before the outage")
-        fleet.stop()
+    with command_harness() as harness:
+        driver = ScheduleDriver(harness, "processes", [1, 1, 1])
+        driver.start()
+        until(lambda: driver.events("end"), "a run before the outage")
+        driver.stop()
         stopped = time.time()
         yield
         time.sleep(max(0.0, stopped + periods - time.time()))
-        rows = [restart(f"period 1 s, down for {time.time() - stopped:.0f} s", fleet)]
+        rows = [restart(f"period 1 s, down for {time.time() - stopped:.0f} s", driver)]
     # With a period of 1 s, a regular run follows so soon that it would hide a missing or forbidden late run.
     for grace in (None, 60):
-        with Fleet("processes", [1, 1, 1], schedule={"grace": grace}, overdue=True) as fleet:
-            rows.append(restart(f"long period, 150 missed, `grace={grace}`", fleet))
+        with command_harness() as harness:
+            driver = ScheduleDriver(harness, "processes", [1, 1, 1], schedule={"grace": grace}, overdue=True)
+            rows.append(restart(f"long period, 150 missed, `grace={grace}`", driver))
     table("outage | catch-up runs | from launching the workers to the run", rows)
 
 
-def kill(machines: list[int], attempts: int | None) -> str:
-    with Fleet("processes", machines, schedule={"attempts": attempts}, overdue=True) as fleet:
-        fleet.start_and_kill_first_run()
-        killed = time.time()
-        time.sleep(KILL_SECONDS)
-        completed = ", ".join(f"{end.time - killed:.2f} s" for end in fleet.events("end")) or "never"
-        if attempts == 1:
-            check(fleet)
-        where = "same machine" if len(machines) == 1 else "other machines"
-        return f"{where}, `attempts={attempts}` | {len(fleet.events('start')) - 1} | {completed}"
+def kill(harness: Harness, machines: list[int], attempts: int | None) -> str:
+    driver = ScheduleDriver(harness, "processes", machines, schedule={"attempts": attempts}, overdue=True)
+    driver.start_and_kill_first_run()
+    killed = time.time()
+    time.sleep(KILL_SECONDS)
+    completed = ", ".join(f"{end.time - killed:.2f} s" for end in driver.events("end")) or "never"
+    if attempts == 1:
+        check(driver)
+    where = "same machine" if len(machines) == 1 else "other machines"
+    return f"{where}, `attempts={attempts}` | {len(driver.events('start')) - 1} | {completed}"
 
 
 def kills() -> None:
     """Run the four kill scenarios concurrently, because they spend most of their time waiting."""
-    with ThreadPoolExecutor(4) as pool:
-        rows = [pool.submit(kill, machines, attempts) for attempts in (None, 1) for machines in ([2], [1, 1, 1])]
+    with ExitStack() as stack, ThreadPoolExecutor(4) as pool:
+        rows = [
+            pool.submit(kill, stack.enter_context(command_harness()), machines, attempts)
+            for attempts in (None, 1)
+            for machines in ([2], [1, 1, 1])
+        ]
         table("SIGKILL during a run | further runs | completed after", [row.result() for row in rows])
 
 

@@ -20,10 +20,10 @@ from typing import NamedTuple
 
 from real.campaigns.command import Runner, table
 from real.campaigns.schedules import faults, journal
-from real.jobs.schedules.fleet import Event, Fleet
+from real.jobs.schedules.driver import Event, ScheduleDriver, command_harness
 from support.releases import PREVIOUS, RELEASE_0_3, unpack
 
-FAULTS: dict[str, Callable[[Fleet], list[Event]]] = {
+FAULTS: dict[str, Callable[[ScheduleDriver], list[Event]]] = {
     "SIGSTOP": partial(faults.freeze, runs=2),
     "SIGSTOP beyond the session TTL": faults.freeze_beyond_session,
     "SIGSTOP in a run": faults.freeze_in_run,
@@ -56,18 +56,19 @@ def run(scenario: Scenario, period: float, seconds: float, directory: Path) -> N
     names = [name for name in FAULTS if name != "blocked event loop" or scenario.kind == "gunicorn-asgi"]
     starts: dict[str, list[Event]] = defaultdict(list)
     lost: dict[str, list[int]] = defaultdict(list)
-    with Fleet(scenario.kind, [3, 3, 3], period=period, releases=releases, directory=directory) as fleet:
-        fleet.start()
-        faults.preferred(fleet)
+    with command_harness(directory) as harness:
+        driver = ScheduleDriver(harness, scenario.kind, [3, 3, 3], period=period, releases=releases)
+        driver.start()
+        faults.preferred(driver)
         began = time.time()
         for count, name in enumerate(itertools.cycle(names)):
             if count >= len(names) and time.time() > began + seconds:
                 break
-            before = len(journal.missed(fleet.events(*journal.KINDS), period)[0])
-            starts[name] += FAULTS[name](fleet)
-            lost[name].append(len(journal.missed(fleet.events(*journal.KINDS), period)[0]) - before)
-        fleet.stop()
-        events = fleet.events(*journal.KINDS)
+            before = len(journal.missed(driver.events(*journal.KINDS), period)[0])
+            starts[name] += FAULTS[name](driver)
+            lost[name].append(len(journal.missed(driver.events(*journal.KINDS), period)[0]) - before)
+        driver.stop()
+        events = driver.events(*journal.KINDS)
     affected = set(itertools.chain(*starts.values()))
     starts["none"] = [
         event for event in events if event.kind == "start" and event.due > began and event not in affected

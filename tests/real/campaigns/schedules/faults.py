@@ -12,18 +12,18 @@ from pathlib import Path
 
 from coord import Options
 from real.campaigns.schedules.journal import EXPIRED, FAULT, KILLED, RECOVERED
-from real.jobs.schedules.fleet import Event, Fleet
+from real.jobs.schedules.driver import Event, ScheduleDriver
 from support.waiting import until
 
 #: Periods to wait for another worker. A fault that hit a run by chance blocks the job, and is ended and tried again.
 _PERIODS_MAX = 5
 
 
-def runs_after(fleet: Fleet, moment: float, kind: str = "end") -> list[Event]:
-    return [event for event in fleet.events(kind) if event.due > moment]
+def runs_after(driver: ScheduleDriver, moment: float, kind: str = "end") -> list[Event]:
+    return [event for event in driver.events(kind) if event.due > moment]
 
 
-def preferred(fleet: Fleet) -> int:
+def preferred(driver: ScheduleDriver) -> int:
     """Wait until one worker has completed two runs in a row, and return its pid early in the following period.
 
     Workers of 0.3.0 compete for every run, so beside them this returns the worker of the latest run.
@@ -31,21 +31,21 @@ def preferred(fleet: Fleet) -> int:
     since = time.time()
 
     def find() -> int | None:
-        pids = [end.pid for end in runs_after(fleet, since)[-2:]]
-        return pids[1] if len(pids) == 2 and (pids[0] == pids[1] or fleet.releases) else None
+        pids = [end.pid for end in runs_after(driver, since)[-2:]]
+        return pids[1] if len(pids) == 2 and (pids[0] == pids[1] or driver.releases) else None
 
-    pid: int = fleet.wait(find, "two runs in one worker")
-    time.sleep(fleet.period / 4)  # This makes it unlikely, but not impossible, that the worker still holds the lock.
+    pid: int = until(find, "two runs in one worker")
+    time.sleep(driver.period / 4)  # This makes it unlikely, but not impossible, that the worker still holds the lock.
     return pid
 
 
 @contextmanager
-def fault(fleet: Fleet, pid: int) -> Iterator[float]:
+def fault(driver: ScheduleDriver, pid: int) -> Iterator[float]:
     """Record the time from the start of a fault to the first run after its end. The block receives the start."""
-    yield fleet.record(FAULT, pid).time
+    yield driver.record(FAULT, pid).time
     ended = time.time()
-    fleet.wait(lambda: runs_after(fleet, ended), "a run after the fault")
-    fleet.record(RECOVERED, pid)
+    until(lambda: runs_after(driver, ended), "a run after the fault")
+    driver.record(RECOVERED, pid)
 
 
 @contextmanager
@@ -58,43 +58,43 @@ def _stopped(pid: int) -> Iterator[None]:
 
 
 @contextmanager
-def _blocked(fleet: Fleet, pid: int) -> Iterator[None]:
-    fleet.block_event_loop(pid)
+def _blocked(driver: ScheduleDriver, pid: int) -> Iterator[None]:
+    driver.block_event_loop(pid)
     try:
         yield
     finally:
-        fleet.unblock_event_loop()
+        driver.unblock_event_loop()
 
 
-def _stall(fleet: Fleet, stalled: Callable[[int], object], runs: int, expires: bool = False) -> list[Event]:
+def _stall(driver: ScheduleDriver, stalled: Callable[[int], object], runs: int, expires: bool = False) -> list[Event]:
     """Stall the preferred worker until others have completed `runs` runs. Return the starts of those runs."""
 
     def attempt() -> list[Event]:
-        pid = preferred(fleet)
-        with fault(fleet, pid), stalled(pid):
+        pid = preferred(driver)
+        with fault(driver, pid), stalled(pid):
             stalled_at = time.time()
             if expires:
-                fleet.record(EXPIRED, pid)
+                driver.record(EXPIRED, pid)
             with suppress(AssertionError):
-                seconds = (runs + _PERIODS_MAX) * fleet.period
-                until(lambda: len(runs_after(fleet, stalled_at)) >= runs, seconds=seconds)
-            ends = {(end.due, end.pid) for end in runs_after(fleet, stalled_at)}
-            return [start for start in runs_after(fleet, stalled_at, "start") if (start.due, start.pid) in ends]
+                seconds = (runs + _PERIODS_MAX) * driver.period
+                until(lambda: len(runs_after(driver, stalled_at)) >= runs, seconds=seconds)
+            ends = {(end.due, end.pid) for end in runs_after(driver, stalled_at)}
+            return [start for start in runs_after(driver, stalled_at, "start") if (start.due, start.pid) in ends]
 
-    return fleet.wait(attempt, "another worker to step in")
+    return until(attempt, "another worker to step in")
 
 
-def freeze(fleet: Fleet, runs: int = 1) -> list[Event]:
+def freeze(driver: ScheduleDriver, runs: int = 1) -> list[Event]:
     """Send SIGSTOP between two runs."""
-    return _stall(fleet, _stopped, runs)
+    return _stall(driver, _stopped, runs)
 
 
-def freeze_beyond_session(fleet: Fleet) -> list[Event]:
+def freeze_beyond_session(driver: ScheduleDriver) -> list[Event]:
     """Send SIGSTOP between two runs, and let the worker continue after the default session TTL."""
-    return _stall(fleet, _stopped, round(Options().session_ttl / fleet.period) + 2, expires=True)
+    return _stall(driver, _stopped, round(Options().session_ttl / driver.period) + 2, expires=True)
 
 
-def freeze_all(fleet: Fleet, pids: Collection[int]) -> list[Event]:
+def freeze_all(driver: ScheduleDriver, pids: Collection[int]) -> list[Event]:
     """Send SIGSTOP to these workers between two runs, whichever worker is preferred."""
 
     @contextmanager
@@ -104,62 +104,62 @@ def freeze_all(fleet: Fleet, pids: Collection[int]) -> list[Event]:
                 stack.enter_context(_stopped(pid))
             yield
 
-    return _stall(fleet, stopped, 1)
+    return _stall(driver, stopped, 1)
 
 
-def block(fleet: Fleet, runs: int = 1) -> list[Event]:
+def block(driver: ScheduleDriver, runs: int = 1) -> list[Event]:
     """Block the event loop between two runs. The worker's threads, and so its session, continue."""
-    return _stall(fleet, partial(_blocked, fleet), runs)
+    return _stall(driver, partial(_blocked, driver), runs)
 
 
-def _in_run(fleet: Fleet, seconds: float) -> Event:
-    earlier = len(fleet.events("prolonged"))
-    fleet.prolong_next_run(seconds)
-    return fleet.wait(lambda: fleet.events("prolonged")[earlier:], "a long run")[0]
+def _in_run(driver: ScheduleDriver, seconds: float) -> Event:
+    earlier = len(driver.events("prolonged"))
+    driver.prolong_next_run(seconds)
+    return until(lambda: driver.events("prolonged")[earlier:], "a long run")[0]
 
 
-def freeze_in_run(fleet: Fleet) -> list[Event]:
+def freeze_in_run(driver: ScheduleDriver) -> list[Event]:
     """Send SIGSTOP during a run, for longer than a period. The worker keeps the lock, so the others must wait."""
-    pid = _in_run(fleet, fleet.period / 2).pid
-    with fault(fleet, pid) as began, _stopped(pid):
-        time.sleep(1.75 * fleet.period)
-    return runs_after(fleet, began, "start")[:1]
+    pid = _in_run(driver, driver.period / 2).pid
+    with fault(driver, pid) as began, _stopped(pid):
+        time.sleep(1.75 * driver.period)
+    return runs_after(driver, began, "start")[:1]
 
 
 def _is_stopped(pid: int) -> bool:
     return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "T"
 
 
-def _kill(fleet: Fleet, pid: int) -> list[Event]:
-    with fault(fleet, pid) as began:
+def _kill(driver: ScheduleDriver, pid: int) -> list[Event]:
+    with fault(driver, pid) as began:
         # While the worker is stopped, it can neither add to the journal nor lose its lock to another worker.
         os.kill(pid, signal.SIGSTOP)
-        fleet.wait(lambda: _is_stopped(pid), "the worker to stop")
-        fleet.record(KILLED, pid)
+        until(lambda: _is_stopped(pid), "the worker to stop")
+        driver.record(KILLED, pid)
         os.kill(pid, signal.SIGKILL)
-    return runs_after(fleet, began, "start")[:1]
+    return runs_after(driver, began, "start")[:1]
 
 
-def kill(fleet: Fleet) -> list[Event]:
-    return _kill(fleet, preferred(fleet))
+def kill(driver: ScheduleDriver) -> list[Event]:
+    return _kill(driver, preferred(driver))
 
 
-def kill_in_run(fleet: Fleet) -> list[Event]:
-    return _kill(fleet, _in_run(fleet, 3600).pid)
+def kill_in_run(driver: ScheduleDriver) -> list[Event]:
+    return _kill(driver, _in_run(driver, 3600).pid)
 
 
-def terminate_in_run(fleet: Fleet) -> list[Event]:
+def terminate_in_run(driver: ScheduleDriver) -> list[Event]:
     """Send SIGTERM during a run, which must finish. The server replaces the worker."""
-    pid = _in_run(fleet, fleet.period / 2).pid
-    with fault(fleet, pid) as began:
+    pid = _in_run(driver, driver.period / 2).pid
+    with fault(driver, pid) as began:
         os.kill(pid, signal.SIGTERM)
-    return runs_after(fleet, began, "start")[:1]
+    return runs_after(driver, began, "start")[:1]
 
 
-def reload(fleet: Fleet) -> list[Event]:
+def reload(driver: ScheduleDriver) -> list[Event]:
     """Make gunicorn replace all workers on the preferred worker's machine."""
-    pid = preferred(fleet)
-    with fault(fleet, pid) as began:
+    pid = preferred(driver)
+    with fault(driver, pid) as began:
         os.kill(os.getpgid(pid), signal.SIGHUP)
-        fleet.wait(lambda: not os.path.exists(f"/proc/{pid}"), "the old worker to exit")
-    return runs_after(fleet, began, "start")
+        until(lambda: not os.path.exists(f"/proc/{pid}"), "the old worker to exit")
+    return runs_after(driver, began, "start")

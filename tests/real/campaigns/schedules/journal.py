@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 
-from real.jobs.schedules.fleet import Event
+from real.jobs.schedules.driver import Event
 
 #: The driver's events. A run may be repeated or overlapped only after KILLED, or EXPIRED: a pause beyond the session.
 KILLED, EXPIRED, FAULT, RECOVERED = "killed", "expired", "fault", "recovered"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from real.campaigns.schedules.journal import check, missed
-from real.jobs.schedules.fleet import Event
+from real.jobs.schedules.driver import Event
 
 
 def journal(text: str) -> list[Event]:

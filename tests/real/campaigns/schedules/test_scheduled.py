@@ -7,7 +7,8 @@ import sys
 import pytest
 
 from real.campaigns.schedules import faults, journal
-from real.jobs.schedules.fleet import Fleet
+from real.jobs.schedules.driver import ScheduleDriver
+from support.harness import Harness
 from support.releases import RELEASE_0_3, unpack
 
 # If a helper process starts too slowly, a worker runs the member instead, and freezing that worker stalls the group.
@@ -17,24 +18,28 @@ pytestmark = [pytest.mark.alone, pytest.mark.skipif(sys.platform != "linux", rea
 STEADY = {"session_ttl": 300.0, "default_timeout": 60.0}
 
 
-def test_other_workers_step_in_for_the_preferred_worker() -> None:
+def test_other_workers_step_in_for_the_preferred_worker(harness: Harness) -> None:
     # The member has its own process, because a frozen worker would otherwise stall the only member.
-    with Fleet("gunicorn-asgi", [3], options=STEADY, mode="process") as fleet:
-        fleet.start()
-        for fault in (faults.freeze, faults.block, faults.kill_in_run, faults.terminate_in_run):
-            assert fault(fleet)
-        fleet.stop()
-        journal.check(fleet.events(*journal.KINDS))
+    driver = ScheduleDriver(harness, "gunicorn-asgi", [3], options=STEADY, mode="process")
+    driver.start()
+    for fault in (faults.freeze, faults.block, faults.kill_in_run, faults.terminate_in_run):
+        assert fault(driver)
+    driver.stop()
+    journal.check(driver.events(*journal.KINDS))
 
 
-def test_workers_of_0_3_share_a_schedule_with_this_release(tmp_path_factory: pytest.TempPathFactory) -> None:
+def test_workers_of_0_3_share_a_schedule_with_this_release(
+    harness: Harness, tmp_path_factory: pytest.TempPathFactory
+) -> None:
     older = unpack(RELEASE_0_3, tmp_path_factory.getbasetemp())
-    with Fleet("gunicorn", [1, 1, 1], options=STEADY, mode="process", releases={1: older, 2: older}) as fleet:
-        fleet.start()
-        workers = {event.pid for event in fleet.events("ready")}
-        earlier = set(filter(fleet.runs_earlier_release, workers))
-        assert len(earlier) == 2
-        for frozen in (earlier, workers - earlier):
-            assert not frozen & {start.pid for start in faults.freeze_all(fleet, frozen)}
-        fleet.stop()
-        journal.check(fleet.events(*journal.KINDS))
+    driver = ScheduleDriver(
+        harness, "gunicorn", [1, 1, 1], options=STEADY, mode="process", releases={1: older, 2: older}
+    )
+    driver.start()
+    workers = {event.pid for event in driver.events("ready")}
+    earlier = set(filter(driver.runs_earlier_release, workers))
+    assert len(earlier) == 2
+    for frozen in (earlier, workers - earlier):
+        assert not frozen & {start.pid for start in faults.freeze_all(driver, frozen)}
+    driver.stop()
+    journal.check(driver.events(*journal.KINDS))

@@ -7,7 +7,8 @@ import signal
 
 import pytest
 
-from real.jobs.schedules.fleet import Fleet
+from real.jobs.schedules.driver import ScheduleDriver
+from support.waiting import until
 
 #: A busy machine neither ends a session nor fails a call. Either could cause a legitimate second run.
 STEADY = {"session_ttl": 300.0, "default_timeout": 60.0}
@@ -29,35 +30,36 @@ KILLS = {
     ],
     ids=lambda value: value if isinstance(value, str) else f"{sum(value)}-workers",
 )
-def test_workers_share_the_runs_without_duplicates_or_overlaps(kind, machines):
-    with Fleet(kind, machines, options=STEADY) as fleet:
-        fleet.start()
-        fleet.prolong_next_run(1.3)  # The other workers reach the next due time during this run.
-        (slow,) = fleet.wait(lambda: fleet.events("prolonged"), "the long run")
-        fleet.wait(lambda: any(end.due > slow.due for end in fleet.events("end")), "a run after the long one")
-        masters, last = fleet.server_pids() if kind == "gunicorn-preload" else set(), fleet.events("end")[-1]
-        assert last.pid not in masters
-        os.kill(last.pid, signal.SIGTERM)  # The preferred worker would otherwise perform every run.
-        fleet.wait(lambda: fleet.events("end")[-1].pid != last.pid, "a run in another worker")
-        log = fleet.log()
-        fleet.stop()
-        assert not fleet.duplicates(), f"due times ran twice: {fleet.events('start')}"
-        assert not fleet.overlaps(), f"runs overlapped: {fleet.events('start', 'end')}"
-        assert not [start for start in fleet.events("start") if start.time < start.due], "a run started early"
-        assert "Traceback" not in log
+def test_workers_share_the_runs_without_duplicates_or_overlaps(harness, kind, machines):
+    driver = ScheduleDriver(harness, kind, machines, options=STEADY)
+    driver.start()
+    driver.prolong_next_run(1.3)  # The other workers reach the next due time during this run.
+    (slow,) = until(lambda: driver.events("prolonged"), "the long run")
+    until(lambda: any(end.due > slow.due for end in driver.events("end")), "a run after the long one")
+    masters = {program.pid for program in driver.programs} if kind == "gunicorn-preload" else set()
+    last = driver.events("end")[-1]
+    assert last.pid not in masters
+    os.kill(last.pid, signal.SIGTERM)  # The preferred worker would otherwise perform every run.
+    until(lambda: driver.events("end")[-1].pid != last.pid, "a run in another worker")
+    log = driver.log()
+    driver.stop()
+    assert not driver.duplicates(), f"due times ran twice: {driver.events('start')}"
+    assert not driver.overlaps(), f"runs overlapped: {driver.events('start', 'end')}"
+    assert not [start for start in driver.events("start") if start.time < start.due], "a run started early"
+    assert "Traceback" not in log
 
 
 @pytest.mark.parametrize("where", ["same-machine", pytest.param("other-machine", marks=pytest.mark.slow)])
-def test_another_worker_completes_a_killed_run(where):
+def test_another_worker_completes_a_killed_run(harness, where):
     machines, options = KILLS[where]
-    with Fleet("processes", machines, options=options, overdue=True) as fleet:
-        due = fleet.start_and_kill_first_run()
-        assert fleet.wait_for_record("done").tries >= 2
-        assert {end.due for end in fleet.events("end")} == {due}
+    driver = ScheduleDriver(harness, "processes", machines, options=options, overdue=True)
+    due = driver.start_and_kill_first_run()
+    assert driver.wait_for_record("done").tries >= 2
+    assert {end.due for end in driver.events("end")} == {due}
 
 
-def test_a_killed_run_is_not_repeated_with_one_attempt():
-    with Fleet("processes", [2], options=STEADY, schedule={"attempts": 1}, overdue=True) as fleet:
-        fleet.start_and_kill_first_run()
-        fleet.wait(lambda: fleet.duplicates() or "was abandoned" in fleet.log(), "the other worker to give up")
-        assert not fleet.duplicates(), f"the run was repeated: {fleet.events('start')}"
+def test_a_killed_run_is_not_repeated_with_one_attempt(harness):
+    driver = ScheduleDriver(harness, "processes", [2], options=STEADY, schedule={"attempts": 1}, overdue=True)
+    driver.start_and_kill_first_run()
+    until(lambda: driver.duplicates() or "was abandoned" in driver.log(), "the other worker to give up")
+    assert not driver.duplicates(), f"the run was repeated: {driver.events('start')}"

@@ -18,7 +18,7 @@ from support.overdue_schedules import LONG_PERIOD, key_after_outage
 
 SETTINGS = json.loads(os.environ["SCHEDULING"])
 _DIRECTORY = Path(SETTINGS["directory"])
-_journal = os.open(_DIRECTORY / "journal", os.O_WRONLY | os.O_APPEND)
+_journal = os.open(_DIRECTORY / "events", os.O_WRONLY | os.O_APPEND)
 
 
 def set_up():
@@ -37,7 +37,7 @@ def set_up():
 
 
 def _end_with_driver():
-    with (_DIRECTORY / "journal").open() as journal:
+    with (_DIRECTORY / "events").open() as journal:
         fcntl.flock(journal, fcntl.LOCK_SH)  # The driver holds it exclusively until it ends.
     os.killpg(0, signal.SIGKILL)
 
@@ -45,8 +45,8 @@ def _end_with_driver():
 def open_coordinator(module, **arguments):
     """Return a coordinator of `module`, which is `coord` or `coord.aio`."""
     options = coord.Options(**SETTINGS["options"])
-    if SETTINGS["etcd"]:
-        return module.connect(SETTINGS["etcd"], options=options, timeout=60.0)
+    if etcd := os.environ.get("COORD_ENDPOINTS"):
+        return module.connect(etcd, options=options, timeout=60.0)
     place = {"data_dir": os.environ["DATA"], "keys": coord.Keys(SETTINGS["secret"]), **SETTINGS["member"]}
     return module.open(**place, options=options, mode=SETTINGS["mode"], timeout=60.0, **arguments)
 
@@ -64,7 +64,7 @@ def record(event, due=None):
 
 
 def block():
-    """See `Fleet.block_event_loop`."""
+    """See `ScheduleDriver.block_event_loop`."""
     record("blocked")
     while (_DIRECTORY / "block").exists():
         time.sleep(0.01)
@@ -73,7 +73,7 @@ def block():
 def job(due):
     record("start", due)
     seconds = 0.02
-    with suppress(FileNotFoundError):  # See `Fleet.prolong_next_run`.
+    with suppress(FileNotFoundError):  # See `ScheduleDriver.prolong_next_run`.
         seconds = float((_DIRECTORY / "prolong").rename(_DIRECTORY / "prolonged").read_text())
         record("prolonged", due)
     time.sleep(seconds)

@@ -27,7 +27,7 @@ class Comparison:
 
     def problems(self) -> list[str]:
         if not self.expected and self.expected is not NO_SERIES:
-            return [f"{self.title}: no values are expected. Add the panel to panels/expected.py."]
+            return [f"{self.title}: no values are expected. Add the panel to grafana/expected.py."]
         problems = []
         for legend in sorted(self.expected.keys() | self.measured.keys()):
             values, expected = self.measured.get(legend, []), self.expected.get(legend)

@@ -14,9 +14,9 @@ from dataclasses import dataclass
 
 from coord._client.counters import BOUNDS, LONG_BOUNDS
 from real.metrics.grafana import scenario
+from real.metrics.grafana.cluster import NODES, WORKERS, GunicornCluster
 from real.metrics.grafana.ledger import ONE, ZERO, Ledger, Range, exactly
 from real.metrics.grafana.samples import Samples
-from real.metrics.grafana.servers import NODES, WORKERS, Servers
 from real.metrics.grafana.worker import JOBS
 from real.metrics.grafana.workload import WRITES, State
 
@@ -33,7 +33,7 @@ _ANY = Range(0, math.inf)
 
 @dataclass
 class Expected:
-    servers: Servers
+    cluster: GunicornCluster
     samples: Samples
     state: State
     #: The whole run, and the part of it in the last `$__interval`.
@@ -126,7 +126,7 @@ class Expected:
         return series
 
     def _raft(self) -> dict[str, Series]:
-        status = self.servers.status()
+        status = self.cluster.status()
         leader, term = status["leader"], status["term"]
         followers = [node for node in NODES if node != leader]
         # An overloaded machine causes further elections, but a member campaigns at most once in each term.
@@ -193,7 +193,7 @@ class Expected:
         ]
         held = Counter(request.worker.node for request in holds)
         # With --preload, gunicorn's master is a client too. Each member has a session of its own.
-        clients = WORKERS + self.servers.preload
+        clients = WORKERS + self.cluster.preload
         # "requests", "value", a record for each run, each job's pointer to its newest record, the timetables, and
         # the list of served schedules of the one worker that has any.
         keys = exactly(3 + len(state.running) + len(JOBS) + len(state.next_due)) + self.ledger.total(_RUNS)
@@ -204,7 +204,7 @@ class Expected:
             "Sessions": {"": exactly(len(NODES) * (clients + 1))},
             "Clients": dict.fromkeys(NODES, exactly(clients)),
             "Config keys": {"": keys},
-            "Log size": {node: exactly(self.servers.log_bytes(node)) for node in NODES},
+            "Log size": {node: exactly(self.cluster.log_bytes(node)) for node in NODES},
             "Lock wait time": self._recorded_quantiles("coord_lock_wait_seconds"),
             "Lock hold time": self._recorded_quantiles("coord_lock_hold_seconds"),
             "Commit latency": self._counted_quantiles("coord_raft_commit_seconds"),

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 
 import coord
-from real.metrics.grafana.servers import NODES, WEB_1, WEB_2, WEB_3, Servers
+from real.metrics.grafana.cluster import NODES, WEB_1, WEB_2, WEB_3, GunicornCluster
 from real.metrics.grafana.worker import BILLING, IMPORT, REPORT
 from real.metrics.grafana.workload import Workload
 
@@ -19,10 +19,10 @@ LARGE_BYTES = coord.Options().max_value_bytes - 16
 LARGE_WRITES = coord.Options().snapshot_bytes // LARGE_BYTES + 8
 
 
-def work(servers: Servers, workload: Workload) -> None:
+def work(cluster: GunicornCluster, workload: Workload) -> None:
     """Have every worker write, hold locks and run jobs. The workers of web-N do N times as much as those of web-1."""
     for share, node in enumerate(NODES, 1):
-        for worker in servers.workers(node):
+        for worker in cluster.workers(node):
             workload.put(worker, 5 * share)
             for _ in range(share):
                 workload.send_request(node)
@@ -34,8 +34,8 @@ def work(servers: Servers, workload: Workload) -> None:
             workload.start_job(worker, BILLING)
             time.sleep(HOLD_SECONDS)
             workload.end_job(BILLING, result)
-        workload.elect(servers.workers(node)[1], SCHEDULER)
-    queue = [worker for share, node in enumerate(NODES, 1) for worker in servers.workers(node)[: share + 1]]
+        workload.elect(cluster.workers(node)[1], SCHEDULER)
+    queue = [worker for share, node in enumerate(NODES, 1) for worker in cluster.workers(node)[: share + 1]]
     for worker in queue:
         workload.request_lock(worker, CONTENDED)
     for _ in queue:
@@ -43,33 +43,33 @@ def work(servers: Servers, workload: Workload) -> None:
         workload.release(CONTENDED)
 
 
-def occupy_victims(servers: Servers, workload: Workload) -> None:
+def occupy_victims(cluster: GunicornCluster, workload: Workload) -> None:
     """Give the workers that `kill` ends something to hold, which must disappear from the gauges."""
-    servers.workers(WEB_2)[0].call("transfer_leadership", WEB_1)
-    workload.elect(servers.workers(WEB_1)[0], SCHEDULER)
-    workload.request_lock(servers.workers(WEB_1)[0], CONTENDED)
-    workload.request_lock(servers.workers(WEB_2)[-1], UNCONTENDED)
+    cluster.workers(WEB_2)[0].call("transfer_leadership", WEB_1)
+    workload.elect(cluster.workers(WEB_1)[0], SCHEDULER)
+    workload.request_lock(cluster.workers(WEB_1)[0], CONTENDED)
+    workload.request_lock(cluster.workers(WEB_2)[-1], UNCONTENDED)
 
 
-def kill(servers: Servers, workload: Workload) -> None:
+def kill(cluster: GunicornCluster, workload: Workload) -> None:
     """Kill the member of web-1, which leads the group and is scraped twice, and an ordinary worker of web-2."""
-    servers.kill_worker(workload.state.locks[UNCONTENDED][0].worker)
-    servers.kill_member(WEB_1)
+    cluster.kill_worker(workload.state.locks[UNCONTENDED][0].worker)
+    cluster.kill_member(WEB_1)
     workload.forget_killed()
 
 
-def abandon_lock(servers: Servers, workload: Workload) -> None:
+def abandon_lock(cluster: GunicornCluster, workload: Workload) -> None:
     """Acquire a lock whose TTL expires during the following work."""
-    workload.request_lock(servers.workers(WEB_3)[2], LOST, ttl=5.0)
+    workload.request_lock(cluster.workers(WEB_3)[2], LOST, ttl=5.0)
 
 
-def finish(servers: Servers, workload: Workload) -> None:
+def finish(cluster: GunicornCluster, workload: Workload) -> None:
     """Cause the rare events, and leave a job running and a lock held with waiters."""
-    first, second, third = (servers.workers(node) for node in NODES)
+    first, second, third = (cluster.workers(node) for node in NODES)
     workload.time_out_write(first[1])
     for node in RAFT_LEADERS:
         second[0].call("transfer_leadership", node)
-        workload.put(servers.workers(node)[1], 5)
+        workload.put(cluster.workers(node)[1], 5)
     workload.put(third[1], LARGE_WRITES, LARGE_BYTES)
     workload.wait_for_loss(LOST)
     workload.elect(first[2], ABANDONED)

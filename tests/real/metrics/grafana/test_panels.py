@@ -6,23 +6,20 @@
 from __future__ import annotations
 
 import sys
-import tempfile
 import time
-from collections.abc import Iterator
-from contextlib import ExitStack
 from functools import partial
-from pathlib import Path
 
 import pytest
 
 from real.metrics.grafana import scenario
+from real.metrics.grafana.cluster import NODES, GunicornCluster
 from real.metrics.grafana.comparison import Comparison, compare, table
 from real.metrics.grafana.expected import Expected
 from real.metrics.grafana.ledger import Ledger
 from real.metrics.grafana.samples import Samples
-from real.metrics.grafana.servers import NODES, Servers
 from real.metrics.grafana.workload import Workload
 from real.metrics.prometheus import PROGRAM, Prometheus
+from support.harness import Harness
 
 pytest.importorskip("gunicorn")
 pytestmark = [
@@ -33,33 +30,30 @@ pytestmark = [
 
 
 @pytest.fixture(params=[False, True], ids=["without-preload", "preload"])
-def servers(request: pytest.FixtureRequest) -> Iterator[Servers]:
-    # pytest's directories are too long for the paths of Unix sockets.
-    with tempfile.TemporaryDirectory(prefix="coord") as directory, ExitStack() as running:
-        yield Servers(Path(directory), running, preload=request.param)
+def cluster(harness: Harness, request: pytest.FixtureRequest) -> GunicornCluster:
+    return GunicornCluster(harness, preload=request.param)
 
 
 @pytest.fixture
-def samples(servers: Servers, tmp_path: Path) -> Iterator[Samples]:
-    with Prometheus(tmp_path, list(servers.targets)) as prometheus:
-        yield Samples(prometheus, servers.targets)
+def samples(harness: Harness, cluster: GunicornCluster) -> Samples:
+    return Samples(harness.enter_context(Prometheus(harness.directory, list(cluster.targets))), cluster.targets)
 
 
-def test_every_panel_shows_the_known_numbers(servers: Servers, samples: Samples) -> None:
-    start, workload = time.time(), Workload(servers)
+def test_every_panel_shows_the_known_numbers(cluster: GunicornCluster, samples: Samples) -> None:
+    start, workload = time.time(), Workload(cluster)
     ledger = workload.ledger
     for node in NODES:
-        servers.start(node)
+        cluster.start(node)
     samples.wait(samples.members_without_leader)  # rates count from the first scrape on
 
-    scenario.work(servers, workload)
-    scenario.occupy_victims(servers, workload)
+    scenario.work(cluster, workload)
+    scenario.occupy_victims(cluster, workload)
     # A killed process loses the counts that it has not published yet, so wait for those.
     halfway, first_half = samples.wait(partial(samples.wrong_counters, ledger)), len(ledger.entries)
-    scenario.kill(servers, workload)
-    scenario.abandon_lock(servers, workload)
-    scenario.work(servers, workload)
-    scenario.finish(servers, workload)
+    scenario.kill(cluster, workload)
+    scenario.abandon_lock(cluster, workload)
+    scenario.work(cluster, workload)
+    scenario.finish(cluster, workload)
 
     comparisons: list[Comparison] = []
 
@@ -71,11 +65,11 @@ def test_every_panel_shows_the_known_numbers(servers: Servers, samples: Samples)
             "__rate_interval": f"{rate_interval}s",
         }
         second_half = Ledger(ledger.entries[first_half:])
-        expected = Expected(servers, samples, workload.state, ledger, second_half, at, rate_interval)
+        expected = Expected(cluster, samples, workload.state, ledger, second_half, at, rate_interval)
         comparisons[:] = compare(samples.prometheus, at, windows, expected.panels())
         return samples.wrong_counters(ledger, at) + [problem for one in comparisons for problem in one.problems()]
 
     samples.wait(wrong_numbers)
     checked = samples.check_no_counter_decreased()
-    print(f"\ngunicorn {'with' if servers.preload else 'without'} --preload\n\n{table(comparisons)}\n")
+    print(f"\ngunicorn {'with' if cluster.preload else 'without'} --preload\n\n{table(comparisons)}\n")
     print(f"No counter decreased in {checked:,} samples.")

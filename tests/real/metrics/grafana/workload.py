@@ -11,8 +11,8 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import Any
 
+from real.metrics.grafana.cluster import NODES, GunicornCluster, WorkerSocket
 from real.metrics.grafana.ledger import Ledger, Range
-from real.metrics.grafana.servers import NODES, Servers, Worker
 from support.waiting import until
 
 WRITES = "coord_raft_proposals_total"
@@ -23,7 +23,7 @@ _DECADE = 3650 * 86_400
 class Request:
     """A request for a lock or a leadership, or the run of a job. Times are seconds since 1970."""
 
-    worker: Worker
+    worker: WorkerSocket
     name: str
     asked: Range
     granted: Range | None = None
@@ -43,9 +43,9 @@ class State:
 
 
 class Workload:
-    def __init__(self, servers: Servers) -> None:
+    def __init__(self, cluster: GunicornCluster) -> None:
         self.ledger, self.state = Ledger(), State()
-        self._servers = servers
+        self._cluster = cluster
         self._requests, self._periods = itertools.count(1), itertools.count()
 
     # -- Writes
@@ -53,16 +53,16 @@ class Workload:
     def send_request(self, node: str) -> None:
         """Request the application's page, which increments a key."""
         # On a member that is behind, the update would conflict and take a second write.
-        self._servers.workers(node)[0].call("status")
-        assert self._servers.request(node) == next(self._requests)
+        self._cluster.workers(node)[0].call("status")
+        assert self._cluster.request(node) == next(self._requests)
         self._count_writes(node, 1)
 
-    def put(self, worker: Worker, count: int, size: int = 1) -> None:
+    def put(self, worker: WorkerSocket, count: int, size: int = 1) -> None:
         worker.call("put", "value", size, count)
         self._count_writes(worker.node, count)
 
-    def time_out_write(self, worker: Worker) -> None:
-        with self._servers.paused_members(*(node for node in NODES if node != worker.node)):
+    def time_out_write(self, worker: WorkerSocket) -> None:
+        with self._cluster.paused_members(*(node for node in NODES if node != worker.node)):
             worker.call("put_in_vain", "value")
         self.ledger.count(WRITES, node=worker.node, result="given_up")
 
@@ -71,7 +71,7 @@ class Workload:
 
     # -- Locks
 
-    def request_lock(self, worker: Worker, name: str, ttl: float | None = None) -> None:
+    def request_lock(self, worker: WorkerSocket, name: str, ttl: float | None = None) -> None:
         """Return once the worker holds the lock or is in its queue."""
         queue, start = self.state.locks.setdefault(name, []), time.time()
         worker.call("request_lock", name, ttl)
@@ -126,7 +126,7 @@ class Workload:
 
     # -- Jobs
 
-    def start_job(self, worker: Worker, name: str) -> None:
+    def start_job(self, worker: WorkerSocket, name: str) -> None:
         started = _timed(worker, "start_job", name, f"{next(self._periods):04}")
         self.state.running[name] = run = Request(worker, name, started)
         self._grant(run, started)
@@ -144,14 +144,14 @@ class Workload:
         if result == "succeeded":
             self.state.last_success[name], self.state.consecutive_failures[name] = ended, 0
 
-    def schedule(self, worker: Worker, name: str) -> None:
+    def schedule(self, worker: WorkerSocket, name: str) -> None:
         """Give a job a timetable that is not due during the test."""
         worker.call("schedule", name, _DECADE)
         until(lambda: worker.call("is_scheduled", name), f"the key of schedule {name}")
         self.state.next_due[name] = (int(time.time()) // _DECADE + 1) * _DECADE
         self._count_writes(worker.node, 2)  # the timetable, and the list of the schedules that the worker serves
 
-    def abandon_schedule(self, worker: Worker, name: str) -> None:
+    def abandon_schedule(self, worker: WorkerSocket, name: str) -> None:
         """Write the key that is left of a schedule whose workers stopped over an hour ago."""
         self.state.next_due[name] = due = int(time.time()) - 3600
         worker.call("abandon_schedule", name, due)
@@ -159,7 +159,7 @@ class Workload:
 
     # -- Elections
 
-    def elect(self, worker: Worker, name: str) -> None:
+    def elect(self, worker: WorkerSocket, name: str) -> None:
         """Have the leader resign, if there is one, and make the worker the next leader."""
         if name in self.state.leaders:
             self.resign(name)
@@ -190,7 +190,7 @@ def _since(start: float) -> Range:
     return Range(start, time.time())
 
 
-def _timed(worker: Worker, *command: Any) -> Range:
+def _timed(worker: WorkerSocket, *command: Any) -> Range:
     start = time.time()
     worker.call(*command)
     return _since(start)

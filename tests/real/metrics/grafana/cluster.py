@@ -16,6 +16,7 @@ from typing import Any
 from coord._consensus.storage.directory import LOCK, is_locked
 from real.contrib.machines import Machines, unit_command, unit_variables
 from real.metrics.grafana import worker
+from support.harness import Harness
 from support.ports import free_port
 from support.server import Server
 from support.waiting import MAX_WAIT, until
@@ -25,7 +26,9 @@ WORKERS = 4
 
 
 @dataclass(frozen=True)
-class Worker:
+class WorkerSocket:
+    """The Unix socket on which one gunicorn worker takes commands."""
+
     node: str
     path: Path
 
@@ -45,11 +48,13 @@ class Worker:
         return json.loads(response)
 
 
-class Servers:
-    def __init__(self, directory: Path, running: contextlib.ExitStack, preload: bool) -> None:
+class GunicornCluster:
+    """Finds the workers and the member of each machine. They are children of gunicorn, so they are not `Program`s."""
+
+    def __init__(self, harness: Harness, preload: bool) -> None:
         self.preload = preload
-        self._directory = directory
-        self._machines = Machines(directory, running)
+        self._directory = harness.directory
+        self._machines = Machines(harness.directory, harness)
         self._servers: dict[str, Server] = {}
         self._application_address = f"127.0.0.1:{free_port()}"
         #: The node behind each of Prometheus's targets. web-1 is scraped twice: also through the application.
@@ -67,12 +72,12 @@ class Servers:
         """Send a request to the application, and return its count of requests."""
         return self._servers[node].get()
 
-    def workers(self, node: str) -> list[Worker]:
+    def workers(self, node: str) -> list[WorkerSocket]:
         """Return the workers of a machine, once all are ready. One that runs the member comes first."""
         directory = self.data_dir(node).parent
         until(lambda: len(list(directory.glob("*.worker"))) == WORKERS, f"the workers of {node}")
         member = self.member_pid(node)
-        workers = [Worker(node, path) for path in directory.glob("*.worker")]
+        workers = [WorkerSocket(node, path) for path in directory.glob("*.worker")]
         return sorted(workers, key=lambda one: (one.pid != member, one.pid))
 
     def data_dir(self, node: str) -> Path:
@@ -97,7 +102,7 @@ class Servers:
                 until(partial(_is_stopped, pid), "SIGSTOP")
             yield
 
-    def kill_worker(self, victim: Worker) -> None:
+    def kill_worker(self, victim: WorkerSocket) -> None:
         """Kill a worker, and wait until gunicorn has replaced it."""
         victim.path.unlink()
         os.kill(victim.pid, signal.SIGKILL)

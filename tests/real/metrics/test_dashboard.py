@@ -15,7 +15,7 @@ from coord.cli.main import main
 from coord.metrics.families import FAMILIES, client_sample
 from real.metrics.dashboard_queries import DASHBOARD, QUERIES, interpolate
 from real.metrics.prometheus import PROGRAM, Prometheus, ScrapedGroup
-from real.metrics.series import HEALTHY, needs_promtool, of, promtool, returns, rising, scraped, steady, step
+from real.metrics.series import AT, HEALTHY, needs_promtool, of, promtool, returns, rising, scraped, steady, step
 from support.ports import free_addresses
 from support.waiting import until
 
@@ -23,10 +23,10 @@ ITEMS = [item for outer in DASHBOARD["panels"] for item in (outer, *outer.get("p
 PANELS = [panel for panel in ITEMS if panel["type"] != "row"]
 
 
-def check(directory, series, expected):
+def check(directory, series, expected, at=AT):
     """Check the samples of some queries, by title and legend, with one and with two targets per node."""
-    checks = {"promql_expr_test": [returns(interpolate(QUERIES[key]), samples) for key, samples in expected.items()]}
-    promtool(directory, [(scraped(series, targets), checks) for targets in (1, 2)])
+    checks = [returns(interpolate(QUERIES[key]), samples, at) for key, samples in expected.items()]
+    promtool(directory, [(scraped(series, targets), {"promql_expr_test": checks}) for targets in (1, 2)])
 
 
 def named(name, value):
@@ -214,7 +214,8 @@ COUNTERS = {
     "rises just after the start of the range": ([step(7, 8, 11)], 1),
     "scrape gap at the start of the range": (["7x2 stale _x15 8x25"], 1),
     "node has stopped": (["7x14 9x5 stale"], 2),
-    "reset within the range": (["7x19 0x9 3x15"], 3),
+    # After a reset the query uses increase(), which extrapolates from the samples' 29 minutes to the range's 30.
+    "reset within the range": (["7x19 0x9 3x15"], 3 * (30 / 29)),
     "reset during a scrape gap": (["7x2 stale _x15 2x25"], 2),
     "one target lags, and the other disappears": (["7x14 9x3 stale", step(7, 9, 22)], 2),
     "new target of a running node": (["7x14 stale", step(None, 9, 20)], 2),
@@ -229,7 +230,9 @@ def test_counts_include_rare_events(tmp_path):
         expected |= named(name, increase)
         for number, values in enumerate(targets):
             series[of("coord_named_lock_wait_seconds_count", "a", name=name, pod=str(number))] = values
-    check(tmp_path, series, {("Locks", "Acquired"): expected})
+    # Prometheus 2 includes a sample at the very start of a range, and Prometheus 3 does not. Between two scrapes, both
+    # select the same samples.
+    check(tmp_path, series, {("Locks", "Acquired"): expected}, at="40m30s")
 
 
 @needs_promtool

@@ -31,6 +31,9 @@ class ScrapedWorker(Worker):
         self._node = self._opened = here
         self._registry, self._holds = registry, {}
 
+    def package_file(self):
+        return coord.__file__
+
     def scrape(self):
         return generate_latest(self._registry).decode()
 

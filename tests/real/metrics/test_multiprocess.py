@@ -1,4 +1,7 @@
-"""With `PROMETHEUS_MULTIPROC_DIR`: the page that prometheus_client adds up from the files of all processes."""
+"""With `PROMETHEUS_MULTIPROC_DIR`: the page that prometheus_client adds up from the files of all processes.
+
+`tox -e lowest` runs this file on the wheel, so each test also checks that its programs import the package under test.
+"""
 
 from __future__ import annotations
 
@@ -20,6 +23,10 @@ from support.waiting import until
 WORKER = Path(__file__).parent / "programs/counting_node.py"
 
 
+def check_packages(workers):
+    assert {worker.call("package_file") for worker in workers} == {coord.__file__}, "a worker imported another coord"
+
+
 def test_the_aggregated_page_includes_a_node(harness, tmp_path: Path) -> None:
     def page() -> dict[str, float]:
         registry = CollectorRegistry()
@@ -29,6 +36,7 @@ def test_the_aggregated_page_includes_a_node(harness, tmp_path: Path) -> None:
         return {sample.name + sample.labels.get("le", ""): sample.value for sample in samples}
 
     worker = harness.host("a").start(WORKER, PROMETHEUS_MULTIPROC_DIR=tmp_path)
+    assert worker.read() == coord.__file__, "the worker imported another coord"
     assert worker.read() == "ready"
     until(lambda: page().get("coord_config_keys") == 1, "the key is on the page", interval=0.1)
     found = page()
@@ -72,14 +80,14 @@ def test_workers_are_counted_once_across_moves_and_restarts(shared_directory, pa
             mark_process_dead(pid, shared_directory)
 
     with new_host(multiprocess_page=page) as host:
-        host.start(3)
+        check_packages(host.start(3))
         work_and_expect(3)
         kill(host.member())
         work_and_expect(5)
         host.member().orphan()
         work_and_expect(6)
         kill(host.member())
-        host.start(2)
+        check_packages(host.start(2))
         work_and_expect(8)
 
 
@@ -88,6 +96,7 @@ def test_each_client_is_counted_once(shared_directory, page):
     address = f"tcp://127.0.0.1:{free_port()}"
     with coord.Node("m", bind=address, peers={"m": address}, options=STEADY, registry=None), new_host() as host:
         clients = [host.start(addresses=address, name=name, multiprocess_page=page)[0] for name in "ab"]
+        check_packages(clients)
         for rounds, client in enumerate(clients, start=1):
             client.call("work", rounds=rounds)
         for client in clients:

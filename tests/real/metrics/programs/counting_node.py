@@ -1,4 +1,4 @@
-"""Takes a lock 20 times. It stops its node after a line of input, and exits after another line."""
+"""Prints the path of coord, and takes a lock 20 times. A line of input stops its node, and another line ends it."""
 
 import sys
 
@@ -6,6 +6,7 @@ import prometheus_client
 
 import coord
 
+print(coord.__file__, flush=True)
 requests = prometheus_client.Counter("requests", "The host's own.")
 requests.inc()
 with coord.Node("a") as node:

@@ -95,7 +95,7 @@ def test_async_hooks_record_their_failures(here):
 def test_dispatcher_middleware(here):
     app = DispatcherMiddleware(Flask("shop"), {"/ops/coord": dashboard.wsgi(here, authorize=lambda environ: True)})
     viewer = Viewer(client_of(app), "/ops/coord")
-    assert viewer.client.get("/ops/coord").headers["Location"] == "./coord/", "it is valid behind a proxy's prefix"
+    assert viewer.client.get("/ops/coord").headers["Location"] == "./coord/", "the redirect must work behind a proxy"
     assert "<title>" in viewer.client.get("/ops/coord", follow_redirects=True).text
     assert viewer.post(json=PAUSE).status_code == 200
     assert viewer.await_state("job", "paused")["pause"]["by"] == "dashboard"
@@ -109,7 +109,7 @@ def test_flask(here):
     )
     app.register_blueprint(blueprint, url_prefix="/coord")
     viewer = Viewer(client_of(app), "/coord")
-    assert viewer.client.get("/coord").headers["Location"] == "./coord/", "it is valid behind a proxy"
+    assert viewer.client.get("/coord").headers["Location"] == "./coord/", "the redirect must work behind a proxy"
     assert "<title>" in viewer.client.get("/coord", follow_redirects=True).text
     assert viewer.post(json=PAUSE).status_code == 200
     assert viewer.await_state("job", "paused")["pause"]["by"] == "ada"

@@ -59,13 +59,13 @@ def test_mounting_needs_a_usable_callback(here, arguments):
 
 
 @pytest.mark.parametrize("authorize", [lambda environ: allow(environ), lambda environ: ("Log in", 302), len, int])
-def test_a_faulty_callback_grants_nothing(here, authorize):
+def test_a_faulty_authorize_callback_raises_instead_of_granting_access(here, authorize):
     with pytest.raises(TypeError):
         Viewer.of(here, authorize).get("jobs.json")
 
 
 @pytest.mark.parametrize("result", [None, False, ""])
-def test_a_refused_user_gets_nothing(here, result):
+def test_an_unauthorized_user_gets_403_on_every_path(here, result):
     client = Viewer.of(here, lambda environ: result).client
     for path in "/", "/report.json", "/jobs.json", "/job.json?name=job", "/session.json":
         assert client.get(path).status_code == 403
@@ -254,7 +254,7 @@ def test_the_incremental_listing_equals_the_full_one(here, monkeypatch):
     assert len(decoded) < 10, "the history of an unchanged job is not decoded again"
 
 
-def test_a_mount_follows_in_memory(tmp_path):
+def test_a_mounted_dashboard_shows_the_group_of_each_in_memory_block(tmp_path):
     here = coord.open(data_dir=tmp_path / "data", lazy=True)
     viewer, calls = Viewer.of(here), declare_failing_once(here, "job")
     for _ in range(2):

@@ -41,7 +41,7 @@ def test_the_problems_come_first(request, directory, backend):
         declare_failing_once(here, "bills")
         report = Viewer.of(here).await_problems(("failing", "bills"))
         assert report["backend"] == backend
-        until(lambda: parsed("status", *flags)["problems"] == report["problems"], "the same list")
+        until(lambda: parsed("status", *flags)["problems"] == report["problems"], "the dashboard's problems")
         first, empty, group, *_ = lines_from("failing: ", *flags)
         check_elections(here, flags)
     assert (re.sub(r"--due=[\d:T+-]+", "--due=TIME", first), empty) == (

@@ -29,7 +29,7 @@ def bootstrap(fleet: LoopbackFleet) -> Results:
 
 
 def roll_out(fleet: LoopbackFleet, times: int) -> Results:
-    """Replace all three pods, again and again."""
+    """Replace all three pods, `times` times."""
     started = clock()
     for _ in range(times):
         fleet.roll_out()
@@ -87,7 +87,8 @@ def kill_voters(fleet: LoopbackFleet, times: int, period: float, rng: random.Ran
 def start_with_stale_dns(fleet: LoopbackFleet, pods: int, stale: float, rng: random.Random) -> Results:
     """Start pods in an empty fleet, at random times. Each gets DNS answers that are up to `stale` seconds old.
 
-    Pods are listed in another order than they start. No record is removed, so any two answers with addresses overlap.
+    DNS lists the pods in a different order than they start. No record is removed, so any two answers with
+    addresses overlap.
     """
     started = clock()
     for _ in range(pods):
@@ -151,7 +152,7 @@ def recreate(fleet: LoopbackFleet, times: int, first_round: int = 0) -> Results:
 
 
 def mix_releases(fleet: LoopbackFleet, older: Path, times: int) -> Iterator[Results]:
-    """Start the release in `older` in an empty fleet, and roll out this one. Then recreate the group with each in turn.
+    """Start the release in `older` in an empty fleet, and roll out this one. Then recreate the group, alternating them.
 
     At every step, the new pods' clocks are behind those of the previous pods by almost the permitted skew.
     """
@@ -190,7 +191,7 @@ def rest(fleet: LoopbackFleet, seconds: float) -> Results:
         fleet.run_for(seconds)
         entries = client.status().commit_index - before
     lookups = max(sum(started < at <= started + seconds for at in fleet.lookups(pod)) for pod in fleet.running)
-    assert entries == 0, f"the log grew by {entries} entries at rest"
+    assert entries == 0, f"the log grew by {entries} entries while idle"
     assert lookups <= seconds / 5 + 1, f"a pod resolved the name {lookups} times in {seconds:g} s"
     return {"log entries": entries, "most lookups by one pod": lookups}
 

@@ -1,6 +1,6 @@
 """The part of Kubernetes that elastic groups depend on: pods that are started, probed, listed in DNS and stopped.
 
-`real.elastic.loopback` runs the pods on loopback addresses. `k8s` uses a real cluster instead.
+`real.elastic.loopback` runs the pods on loopback addresses. `real.k8s` uses a real cluster instead.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from support.checkout import search_path
 T = TypeVar("T")
 F = TypeVar("F", bound="Fleet")
 
-#: Seconds for any one wait.
+#: The timeout of each wait, in seconds.
 DEADLINE = 180.0
 GROUP = "orders"
 _POLL_SECONDS = 0.1
@@ -113,7 +113,7 @@ class Fleet(ABC):
             _signal_group(pod, signal.SIGCONT)
 
     def scale(self, replicas: int) -> None:
-        """Start pods, or terminate the oldest, all together. Waits until the rest is ready."""
+        """Start pods, or terminate the oldest, all together. Waits until the remaining pods are ready."""
         surplus = self.running[: max(0, len(self.running) - replicas)]
         self.terminate(*surplus)
         while len(self.running) < replicas:
@@ -172,7 +172,7 @@ class Fleet(ABC):
             return [key for key, _ in client.config.items(prefix, linearizable=True, timeout=DEADLINE)]
 
     def slowest_exit(self) -> float:
-        """Wait until all terminated pods have exited. Returns the most seconds that one of them took."""
+        """Wait until all terminated pods have exited. Returns the longest time that an exit took, in seconds."""
         terminated = [pod for pod in self.pods if pod.signalled_at is not None and not pod.killed]
         self.wait_exited(terminated)
         return round(max(pod.exited_at - pod.signalled_at for pod in terminated), 2)
@@ -219,7 +219,7 @@ class Fleet(ABC):
                 # A container's other processes end with its main process.
                 _signal_group(pod, signal.SIGKILL)
                 self.unlist(pod)
-                assert pod.signalled_at is not None, f"{pod.name} exited by itself with code {code}"
+                assert pod.signalled_at is not None, f"{pod.name} exited unexpectedly with code {code}"
                 assert pod.killed or code == 0, f"{pod.name} exited with code {code} after SIGTERM"
 
     def _describe(self) -> str:

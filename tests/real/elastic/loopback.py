@@ -100,7 +100,7 @@ class LoopbackFleet(Fleet):
         self._publish()
 
     def cut_off_from_dns(self, pod: Pod) -> None:
-        """Remove a running pod from DNS and make its lookups fail, so that it and later pods never meet."""
+        """Remove a running pod from DNS and make its lookups fail, so that it never connects to later pods."""
         (self.directory / f"{pod.name}.{pod_system.DNS_DOWN}").touch()
         self.unlist(pod)
 
@@ -154,7 +154,7 @@ class LoopbackFleet(Fleet):
         self.wait(lambda: any(hold.first > since for hold in self.history().holds), "a grant of the lock")
 
     def check(self) -> dict[str, int]:
-        """Run all checkers that apply to one group. Returns how much they checked."""
+        """Run all checkers that apply to one group. Returns the number of items that each one checked."""
         history = self.history()
         pod_history.check_one_group(history.groups)
         return {

@@ -24,7 +24,7 @@ class Write(NamedTuple):
 
 
 class Hold(NamedTuple):
-    """A hold of the one lock. It was valid at least from `first` to `last`."""
+    """A hold of the lock for which all workers compete. It was valid at least from `first` to `last`."""
 
     token: int
     holder: str

@@ -36,7 +36,7 @@ class Worker:
         self._stopping = threading.Event()
 
     def run(self) -> None:
-        """Work until SIGTERM, which the caller has blocked."""
+        """Work until SIGTERM arrives. The caller must have blocked that signal."""
         while self._here.health().ready():
             if signal.sigtimedwait([signal.SIGTERM], 0.2):
                 return
@@ -116,7 +116,7 @@ def _crash(failure: threading.ExceptHookArgs) -> None:
 
 
 def _add_clock(record: logging.LogRecord) -> bool:
-    """Give a log record the time of the histories."""
+    """Add the time to a log record, from the clock that the history files use."""
     record.clock = clock()
     return True
 

@@ -48,6 +48,6 @@ def install() -> None:
     socket.getaddrinfo = getaddrinfo
     socket.gethostname = lambda: settings["name"]
     if offset := settings["clock_offset"]:
-        # libfaketime is no alternative, because `time.sleep` fails under it with EINVAL.
+        # libfaketime cannot be used, because `time.sleep` fails under it with EINVAL.
         real_time = time.time
         time.time = lambda: real_time() + offset

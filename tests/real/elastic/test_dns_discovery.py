@@ -180,7 +180,9 @@ def test_a_machine_that_is_not_listed_yet_uses_its_route_to_the_others(monkeypat
     assert discovery.local_address(["tcp://10.0.0.1:7400"]) is None
 
 
-def test_without_an_answer_only_a_single_address_is_chosen(dns: NameServer, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_a_dns_answer_an_interface_is_chosen_only_if_it_is_the_only_one(
+    dns: NameServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(discovery, "interface_addresses", lambda: ["10.0.0.5"])
     assert locate(CONFIG, MAX_WAIT)[0].advertise == "tcp://10.0.0.5:7400"
     monkeypatch.setattr(discovery, "interface_addresses", lambda: ["10.0.0.5", "172.17.0.1"])
@@ -200,7 +202,7 @@ def test_workers_that_start_together_get_one_name(tmp_path: Path, monkeypatch: p
     barrier, generate_name = threading.Barrier(4, timeout=MAX_WAIT), discovery.generate_name
 
     def generate_together() -> str:
-        barrier.wait()  # all have found that there is no name yet
+        barrier.wait()  # every worker has found that there is no name yet
         return generate_name()
 
     monkeypatch.setattr(discovery, "generate_name", generate_together)

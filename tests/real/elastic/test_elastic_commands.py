@@ -1,4 +1,4 @@
-"""Commands in an elastic group: the `session_ttl` that they choose, and the status of a process that has not joined."""
+"""Commands in an elastic group: their `session_ttl`, and the status of a process that has not joined the group."""
 
 from __future__ import annotations
 

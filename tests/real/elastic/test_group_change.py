@@ -1,4 +1,4 @@
-"""A client that follows its DNS name, or its host, into a recovered or new group keeps nothing of the old group."""
+"""A client that reconnects to a recovered or new group at the same address discards its state of the old group."""
 
 from __future__ import annotations
 
@@ -44,7 +44,9 @@ def member(port: int, directory: Path) -> coord.Node:
     return coord.Node("a", bind=f"tcp://127.0.0.1:{port}", data_dir=directory, options=OPTIONS, registry=None)
 
 
-def test_a_recovered_group_ends_holds_and_rolls_copies_back(client: coord.Client, port: int, tmp_path: Path) -> None:
+def test_a_recovered_group_ends_holds_and_rolls_back_caches_and_watches(
+    client: coord.Client, port: int, tmp_path: Path
+) -> None:
     with member(port, tmp_path / "a") as node:
         node.config["kept"] = "old"
     shutil.copytree(tmp_path / "a", tmp_path / "survivor")

@@ -1,4 +1,4 @@
-"""The lifecycle of a machine in an elastic group. Handles of this process stand for the processes of each machine."""
+"""The lifecycle of a machine in an elastic group. Coordinators in this process simulate each machine's processes."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ OPTIONS = coord.Options(
 
 
 class Hosts:
-    """Host "a" is the only seed, unless a host is given others."""
+    """The simulated machines. Host "a" is the only seed, unless the test passes `seeds`."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -92,7 +92,7 @@ def hosts() -> Iterator[Hosts]:
 
 @pytest.fixture
 def no_linger(monkeypatch: pytest.MonkeyPatch) -> None:
-    """For tests that stop a host's processes one by one, so that each would wait in vain for the others."""
+    """For tests that stop a host's processes one by one, because each would needlessly wait for the others to stop."""
     monkeypatch.setattr(elastic_host, "_LINGER_SECONDS", 0.0)
 
 
@@ -287,7 +287,7 @@ class TestLeaving:
     def test_the_last_process_starts_the_member_in_order_to_leave(
         self, hosts: Hosts, a: coord.Client, monkeypatch: pytest.MonkeyPatch, refused: str
     ) -> None:
-        """The exit handlers of Python 3.12.1 can neither start a thread nor fork, which gevent does for a helper."""
+        """The exit handlers of Python 3.12.1 can neither start a thread nor fork, which gevent needs for a helper."""
         (runner,) = hosts.ready("c")
         (last,) = hosts.ready("c", mode="process" if refused == "fork" else "thread")
         wait_voters(a, "abc")

@@ -1,4 +1,4 @@
-"""What clients, workers, commands and scrapes learn of a new elastic group that grants no locks yet."""
+"""Clients, workers, commands and metrics report that a new elastic group does not grant locks yet."""
 
 from __future__ import annotations
 
@@ -34,13 +34,13 @@ def start(session_ttl: float) -> Iterator[SimpleNamespace]:
     with tempfile.TemporaryDirectory(prefix="coord") as directory:
         arguments = {"seeds": [address], "bind": address, "voters": 3, "expect": 1, "mode": "thread"}
         with coord.open("a", data_dir=directory, options=options, registry=registry, **arguments) as worker:
-            until(lambda: json.loads(worker.health().report()).get("elastic", {}).get("started_empty"), "it starts")
+            until(lambda: json.loads(worker.health().report()).get("elastic", {}).get("started_empty"), "a new group")
             yield SimpleNamespace(worker=worker, address=address, directory=directory, registry=registry)
 
 
 @pytest.fixture(scope="module")
 def waiting() -> Iterator[SimpleNamespace]:
-    """A host whose group waits for five minutes, its `session_ttl`."""
+    """A host whose group grants no locks for five minutes, which is its `session_ttl`."""
     yield from start(300.0)
 
 
@@ -52,7 +52,7 @@ def short_ttl() -> Iterator[SimpleNamespace]:
 def test_a_worker_is_ready_and_reports_why_its_lock_waits(waiting, caplog):
     worker = waiting.worker
     worker.config["key"] = 1
-    until(lambda: not worker.health().ready(), "it is ready")
+    until(lambda: not worker.health().ready(), "the worker is ready")
     assert worker.lock("billing").acquire(blocking=False) is None
     assert "is not granting locks yet" in worker.lock("billing").describe().why
     with pytest.raises(coord.LockTimeout, match=NOTICE), worker.lock("billing", timeout=0.1):
@@ -68,7 +68,7 @@ def test_asyncio_reports_why_it_waits(waiting):
 
             @client.once("report", key="monday")
             async def report() -> None:
-                pytest.fail("it ran without a lock")
+                pytest.fail("the job ran without a lock")
 
             with pytest.raises(coord.Unavailable, match=NOTICE):
                 await report()
@@ -85,7 +85,7 @@ def test_the_once_command_fails_instead_of_skipping_the_job(waiting):
     assert done.returncode == NO_QUORUM and re.search(NOTICE, done.stderr), done
 
 
-def test_a_scrape_has_all_that_the_alerts_and_the_dashboard_use(waiting):
+def test_a_scrape_has_every_elastic_metric_of_the_alerts_and_the_dashboard(waiting):
     def value(name: str) -> float | None:
         return waiting.registry.get_sample_value(name, {"group": "coord", "node": "a"})
 

@@ -25,9 +25,9 @@ T = TypeVar("T")
 
 #: The address of the API server and of the name server.
 _CONTROL_PLANE = "10.77.0.1"
-#: Seconds for any one wait.
+#: The timeout of each wait, in seconds.
 _DEADLINE = 300.0
-#: As kubeadm configures CoreDNS.
+#: The value with which kubeadm configures CoreDNS.
 _DNS_CACHE_SECONDS = 30
 _KUBELET = {
     "apiVersion": "kubelet.config.k8s.io/v1beta1",

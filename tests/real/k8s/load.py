@@ -18,12 +18,12 @@ from real.elastic.pod_history import Write
 from real.k8s.application import WEB_PORT, Application, Pod
 from real.k8s.guide import REPORT_SECONDS
 
-#: Seconds between two requests of one client, and for which a pod that did not respond is avoided.
+#: The seconds between two requests of one client, and the seconds for which clients avoid an unresponsive pod.
 _PAUSE, _EJECTED = 0.1, 10.0
 
 
 class Load:
-    """Three writers, two clients that compete for the export lock, and one that does not depend on coord."""
+    """Three writers, two clients that compete for the export lock, and one whose requests do not use coord."""
 
     def __init__(self, application: Application) -> None:
         self._application, self._stopping = application, threading.Event()

@@ -1,4 +1,4 @@
-"""What happens to the application on the cluster. Each scenario runs under load, and ends with three ready pods."""
+"""The scenarios for the application on the cluster. Each runs under load, and ends with three ready pods."""
 
 from __future__ import annotations
 

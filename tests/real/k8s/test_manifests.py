@@ -1,4 +1,4 @@
-"""The files of the Kubernetes guide fit together. `python tests kubernetes` runs them on a real cluster."""
+"""The files of the Kubernetes guide are consistent. `python tests kubernetes` runs them on a real cluster."""
 
 from __future__ import annotations
 

@@ -41,7 +41,7 @@ def new_host(options=None, name="a", **settings):
 
 
 def work_done(rounds):
-    """Return the values of a page after `rounds` rounds of `ScrapedWorker.work`."""
+    """Return the values of a page after `rounds` rounds of `host_worker.ScrapedWorker.work`."""
     return {
         "coord_named_lock_hold_seconds_count{name=orders}": rounds,
         "coord_named_lock_holders{name=orders}": 0,

@@ -24,7 +24,7 @@ _CONFIG = "global: {scrape_interval: 1s, evaluation_interval: 1s}\nrule_files: [
 
 #: Divides the durations in the rules: ten minutes become 30 s. It cannot be higher, because an election takes 3 s.
 FASTER = 20
-#: These alerts fire, and should, in any group on an overloaded machine.
+#: These alerts correctly fire in any group on an overloaded machine.
 SLOW = {"CoordLoopStarved", "CoordCommitSlow", "CoordFsyncSlow", "CoordPeerSlow"}
 
 

@@ -15,9 +15,9 @@ from support.ports import free_port
 from support.tcp_proxy import TcpProxy
 from support.waiting import MAX_WAIT, until
 
-#: No session expires on a busy machine.
+#: With these timeouts, no session expires on a busy machine.
 STEADY = "session_ttl=60 election_timeout=[5,10]"
-#: A hold is too long after 3 s. The rule's window for waiters is then just longer than the scrape interval.
+#: The alert fires for a hold of over 3 s. Its window for waiters is then just longer than the scrape interval.
 _RULES = render(tuple(alert for alert in ALERTS if alert.name == "CoordLockHeldTooLong"), faster=100)
 
 
@@ -61,7 +61,7 @@ class Host:
         self._host = host
         self.programs = host.programs
         self.workers = []
-        #: They replace a server's shared socket, so that the test decides which worker gets a scrape.
+        #: These proxies replace a server's shared socket, so that the test decides which worker gets a scrape.
         self._proxies = []
         if setup.exposure == "port":
             self.targets = [f"127.0.0.1:{free_port()}"]
@@ -136,8 +136,8 @@ class Deployment:
             self._stop_server()
 
     def routes(self):
-        """Send the scrapes to each worker in turn. Yield a query that has a result if the latest scrapes of all hosts
-        took that route and succeeded."""
+        """Route the scrapes to one worker after the other. For each, yield a query that has a result once the latest
+        scrapes of all hosts have taken that route and succeeded."""
         targets = [target for host in self.hosts for target in host.targets]
         up = f'up{{instance=~"{"|".join(targets)}"}}'
         has_shared_socket = self.setup.exposure in ("registry", "multiprocess")

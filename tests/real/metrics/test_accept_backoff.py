@@ -1,4 +1,4 @@
-"""The metrics server does not spin while it lacks the file descriptor for a connection."""
+"""The metrics server backs off, instead of spinning, while accept() fails for lack of file descriptors."""
 
 import errno
 import socket

@@ -1,4 +1,4 @@
-"""Each alert fires when it should, and alone, although every node is scraped through two targets."""
+"""Each condition fires its own alert once and no other alert, although every node is scraped through two targets."""
 
 from __future__ import annotations
 

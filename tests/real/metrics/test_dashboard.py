@@ -1,4 +1,4 @@
-"""The dashboard's layout, and the values of its queries according to promtool and a real Prometheus."""
+"""The Grafana dashboard's layout, and the values of its queries according to promtool and a real Prometheus."""
 
 from __future__ import annotations
 
@@ -69,9 +69,9 @@ def test_panels_by_node_have_data_in_a_real_group(tmp_path: Path) -> None:
                 leader.call("put", key="own", value=number)
             return len(prometheus.query("count_over_time(coord_up[1m]) > 5")) == 3
 
-        until(busy, "each was scraped some times")
+        until(busy, "each member has been scraped six times")
         by_node = {key: expression for key, expression in QUERIES.items() if "${name:" not in expression}
-        # `elastic/test_monitoring.py` checks that elastic groups have these.
+        # `elastic/test_monitoring.py` checks that elastic groups export the `coord_elastic_` metrics.
         by_node = {key: expression for key, expression in by_node.items() if "coord_elastic_" not in expression}
         assert [
             key for key, expression in by_node.items() if not prometheus.query(interpolate(expression, "10s"))

@@ -90,6 +90,6 @@ def test_healthy_groups_fire_no_alerts(healthy: MonitoredGroups) -> None:
 @pytest.mark.parametrize("name", FAULTS)
 def test_a_fault_fires_its_own_alerts_and_no_others(faulty: MonitoredGroups, name: str) -> None:
     expected = FAULTS[name][1]
-    until(lambda: expected <= faulty.fired(name), f"these fire: {expected}", LONG_WAIT)
+    until(lambda: expected <= faulty.fired(name), f"the alerts {expected} fire", LONG_WAIT)
     until(lambda: not unexpected(faulty.pending(name)), "no other alert is pending")
     assert not unexpected(faulty.fired(name) - expected)

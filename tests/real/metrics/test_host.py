@@ -43,7 +43,7 @@ def test_the_port_and_every_registry_show_all_workers():
 
 @pytest.mark.slow
 @pytest.mark.skipif(find_spec("uvicorn") is None, reason="uvicorn is not installed")
-def test_every_uvicorn_worker_serves_the_metrics_of_all():
+def test_every_uvicorn_worker_serves_the_metrics_of_all_workers():
     command = ("uvicorn", "real.metrics.asgi:application", "--uds", "{socket}", "--workers", "4")
     with tempfile.TemporaryDirectory(prefix="coord") as directory, Server(Path(directory), *command) as server:
         workers, requests = server.ask_all(4)

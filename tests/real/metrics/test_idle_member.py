@@ -1,4 +1,4 @@
-"""An idle member leaves its data directory alone until it is scraped, so that it does not wake a reloader."""
+"""An idle member does not write to its data directory until it is scraped, so it does not wake an auto-reloader."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def test_an_idle_member_writes_only_once_it_is_scraped(tmp_path, monkeypatch):
 
     with coord.open(data_dir=tmp_path, registry=registry, mode="thread") as here:
         here.on_leader(lambda leadership: None)
-        until(is_quiet, "a time without writes")
+        until(is_quiet, "a period without writes")
         list(registry.collect())
         assert not is_quiet()
 
@@ -59,7 +59,7 @@ def test_a_file_without_periodic_writes_expires_after_the_first_scrape(tmp_path,
         file.close()
 
 
-def test_the_mark_follows_a_replaced_directory_and_ends_with_its_source(tmp_path):
+def test_the_scrape_mark_moves_to_a_replaced_directory_and_is_released_with_its_source(tmp_path):
     path = tmp_path / "data"
     source, directory = shared.SharedSource("g", "a", str(path)), MetricsDirectory(str(path))
     for _ in range(2):

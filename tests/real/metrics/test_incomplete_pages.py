@@ -31,7 +31,7 @@ def forget_warnings():
         pytest.param({"stops": True}, False, id="stopped"),
     ],
 )
-def test_only_a_lasting_worker_of_the_group_causes_a_warning(tmp_path, monkeypatch, case, warns):
+def test_only_another_long_running_worker_of_the_same_group_causes_a_warning(tmp_path, monkeypatch, case, warns):
     clock = mock.Mock(return_value=0.0)
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     monkeypatch.setattr(partial_page, "clock", clock)

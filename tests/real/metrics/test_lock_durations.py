@@ -1,4 +1,4 @@
-"""Lock durations are measured from the calls, even if the background thread was asleep before them."""
+"""Lock durations are measured from the application's calls, even if the background thread was idle until then."""
 
 import time
 

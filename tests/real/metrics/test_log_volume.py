@@ -1,4 +1,4 @@
-"""What a process logs when it is healthy, and during an outage."""
+"""A healthy process logs only a few lines, and an outage is logged once for each cause, and again at its end."""
 
 from __future__ import annotations
 
@@ -108,7 +108,7 @@ def test_a_closed_stream_is_skipped(monkeypatch, capsys):
     assert "Logging error" not in capsys.readouterr().err
 
 
-def test_a_new_session_of_an_unhealthy_process_is_no_recovery(tmp_path, caplog, monkeypatch):
+def test_a_new_session_of_an_unhealthy_process_is_not_logged_as_a_recovery(tmp_path, caplog, monkeypatch):
     monkeypatch.setattr("coord._features.calls.outage_monitor.OUTAGE_SECONDS", 0.0)
     monkeypatch.setattr("coord._client.loop._PERIODIC_SECONDS", 0.05)
     options = coord.Options(session_ttl=2.0, election_timeout=(0.75, 1.0))

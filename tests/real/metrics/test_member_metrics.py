@@ -52,10 +52,10 @@ def members(tmp_path: Path) -> Iterator[Members]:
                 lies=False,
             )
             found[running.enter_context(node)] = disk
-        until(lambda: tolerated(found) == 1, "all follow")
+        until(lambda: tolerated(found) == 1, "both followers are healthy")
         until(
             lambda: all(node._caller.running_loop().engine.identity.group_number for node in found),
-            "all know the group",
+            "every member knows the group's id",
         )
         yield found
 
@@ -80,13 +80,14 @@ def test_a_full_disk_reduces_the_failure_tolerance(members: Members, leads: bool
         other.config.put("k", "x" * 50_000, timeout=MAX_WAIT)
         return tolerated(members) == 0
 
-    until(found_out, "no more may fail")
+    until(found_out, "the failure tolerance is 0")
     members[full].full = False
-    until(lambda: tolerated(members) == 1, "there is room again")
+    until(lambda: tolerated(members) == 1, "the failure tolerance is 1 again")
 
 
 def test_every_member_reports_loop_lag_when_the_application_holds_the_gil(members: Members) -> None:
     ctypes.PyDLL(None).usleep(1_000_000)
     until(
-        lambda: all(node._caller.running_loop().engine.counters.loop_lag_max > 0.5 for node in members), "each was late"
+        lambda: all(node._caller.running_loop().engine.counters.loop_lag_max > 0.5 for node in members),
+        "every member reports the lag",
     )

@@ -118,7 +118,7 @@ def test_all_actions(app, here):
     page.until(lambda: page.jobs() == {HOSTILE: "scheduled"})
     page.click(".toggle", HOSTILE)
     page.find("[name=reason]").send_keys(HOSTILE)
-    page.run("document.querySelector('[name=duration]').value = 3600")  # a delay between typed keys would restart it
+    page.run("document.querySelector('[name=duration]').value = 3600")  # typing into a select is timing-dependent
     assert HOSTILE in click(page, "pause")
     page.until(lambda: page.fact("Reason") == HOSTILE)
     assert "ada" in page.fact("Paused")
@@ -308,7 +308,7 @@ def test_intervals_have_units_and_only_a_search_shows_internal_keys(app, here):
     page.until(lambda: len(page.rows("keys")) == 4)
 
 
-def test_the_keyboard_is_enough_and_refreshes_disturb_nothing(app, here):
+def test_the_page_works_by_keyboard_and_a_refresh_keeps_the_focus_and_the_selection(app, here):
     page = app.page
     for name in ("a", "b"):
         run_job(here, name, "1", ago=60, took=1, error=OSError("first"))
@@ -373,7 +373,7 @@ def test_a_refused_user_and_another_site_change_nothing(app, here, browser):
         outcomes = other.run(script, app.url, json.dumps({"action": "pause", "name": "payroll"}))
         assert outcomes[:2] == ["blocked", "blocked"]
         assert [status for method, _, status in site.responses if method == "POST"] == [403]
-        browser.get_log("browser")  # it reports the blocked requests
+        browser.get_log("browser")  # discards the errors about the blocked requests
 
     page.activate()
     page.refresh()
@@ -387,7 +387,7 @@ def test_a_refused_user_and_another_site_change_nothing(app, here, browser):
     assert here.once("payroll", key="2")(lambda: None).run().outcome == "ran"
 
 
-def test_the_applications_csrf_check_is_not_taken_for_an_expired_login(app, here):
+def test_the_applications_csrf_check_is_not_reported_as_an_expired_login(app, here):
     run_job(here, "payroll", "1", ago=60, took=1)
     app.page.until(app.page.jobs)
     app.page.click(".toggle", "payroll")
@@ -395,7 +395,7 @@ def test_the_applications_csrf_check_is_not_taken_for_an_expired_login(app, here
     assert "exempt the dashboard" in click(app.page, "pause")
 
 
-def test_the_page_says_why_its_data_is_stale(browser, here):
+def test_the_page_shows_why_its_data_is_stale(browser, here):
     here.config["ready"] = True
     with mounted(browser, here) as app:
         page, site = app.page, app.site
@@ -432,7 +432,7 @@ def test_only_a_visible_tab_polls(app, here, browser):
         });
         return refresh()""")
     here.config["first"] = True
-    until(lambda: page.rows("keys"), "the page polls by itself")
+    until(lambda: page.rows("keys"), "the page polls automatically")
     other = Page(browser, f"{app.url}session.json")
     assert until(lambda: other.run("return localStorage.timersWhileHidden"), "the tab is hidden") == "0"
     here.config["second"] = True

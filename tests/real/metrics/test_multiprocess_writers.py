@@ -143,7 +143,7 @@ def test_a_write_that_fails_halfway_is_not_repeated(counted_holds):
         pytest.param("os.environ['PROMETHEUS_MULTIPROC_DIR'] = 'absent'", "is writable", marks=pytest.mark.slow),
     ],
 )
-def test_a_writer_that_cannot_work_warns_once_and_costs_only_its_metrics(counted_holds, capfd, damage, remedy):
+def test_a_writer_that_cannot_work_warns_once_and_loses_only_its_own_metrics(counted_holds, capfd, damage, remedy):
     program = f"""
         import os, sys, time, coord, prometheus_client.multiprocess
         from prometheus_client import REGISTRY, mmap_dict

@@ -36,7 +36,7 @@ def port() -> int:
 
 @pytest.fixture
 def single_node(port: int) -> Iterator[coord.Node]:
-    """A group of one that serves its pages."""
+    """A single-member group that serves the HTTP endpoints."""
     with tempfile.TemporaryDirectory(prefix="coord") as base:
         node = coord.Node("a", bind=f"ipc://{base}/a", metrics=port, registry=None)
         try:
@@ -92,7 +92,7 @@ def test_probes_reflect_the_state_of_the_group() -> None:
 
             group.stop(follower.name)
             assert "stopped" in probe(follower, "/livez")[1]
-            until(lambda: probe(client, "/readyz")[0] == 503, "it misses its member")
+            until(lambda: probe(client, "/readyz")[0] == 503, "the client notices that its member has stopped")
             assert probe(client, "/livez") == (200, "ok\n")
 
 
@@ -147,7 +147,7 @@ def test_a_port_in_use_raises_and_leaves_no_threads(single_node: coord.Node, por
     with pytest.raises(coord.ConfigurationError, match=f"Cannot listen on tcp://127.0.0.1:{port} for metrics"):
         second.start()
     second.stop()
-    until(lambda: threading.active_count() <= before, "its threads end")
+    until(lambda: threading.active_count() <= before, "the failed node's threads end")
     assert fetch(port, "/livez")[0] == 200
 
 
@@ -155,7 +155,7 @@ def test_a_port_in_use_raises_and_leaves_no_threads(single_node: coord.Node, por
 def test_an_invalid_address_is_rejected(wrong: Any) -> None:
     with pytest.raises(coord.ConfigurationError, match=r"metrics=.*: expected a port") as refusal:
         coord.Node("a", metrics=wrong)
-    assert "tcp://" not in str(refusal.value), "this argument is written without it"
+    assert "tcp://" not in str(refusal.value), "metrics= takes an address without a scheme"
 
 
 def test_idle_connections_time_out(port: int, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -168,7 +168,7 @@ def test_idle_connections_time_out(port: int, monkeypatch: pytest.MonkeyPatch) -
                 try:
                     return fetch(port, "/livez")[0] == 200
                 except OSError:
-                    return False  # there are too many
+                    return False  # the server has too many connections
 
             until(answered, "the idle connections are closed")
             assert silent[0].recv(1) == b""
@@ -190,7 +190,7 @@ def test_livez_distinguishes_a_stuck_loop_from_a_late_one(
     )
     stuck.start()
     try:
-        assert call_wsgi(app, "/livez") == (200, "ok\n"), "it is late"
+        assert call_wsgi(app, "/livez") == (200, "ok\n"), "a late loop is still alive"
         assert call_wsgi(app, "/readyz")[0] == 503
         report = json.loads(call_wsgi(app, "/report.json")[1])
         assert report["problem"]
@@ -227,7 +227,7 @@ def test_a_forked_child_closes_the_listening_socket(single_node: coord.Node, por
 def test_the_port_moves_with_the_member(opened: Opener, port: int) -> None:
     first, second = opened("a", metrics=port), opened("a", metrics=port)
     assert fetch(port, "/leader") == (200, "ok\n")
-    assert probe(second, "/leader") == (200, "ok\n"), "its member leads"
+    assert probe(second, "/leader") == (200, "ok\n"), "the second worker's member is the leader"
     assert json.loads(probe(second, "/report.json")[1])["node"] == "a"
     first.stop()
 
@@ -237,7 +237,7 @@ def test_the_port_moves_with_the_member(opened: Opener, port: int) -> None:
         except OSError:
             return False
 
-    until(taken_over, "the other process runs it now")
+    until(taken_over, "the second worker runs the member")
 
 
 def test_a_member_in_process_mode_serves_the_pages(directory: Path, port: int) -> None:

@@ -1,4 +1,4 @@
-"""The metrics of `coord.open` across restarts of a handle, and at the end of a process."""
+"""The metrics of `coord.open` across restarts of a coordinator, and at the end of a process."""
 
 import subprocess
 import sys
@@ -75,5 +75,5 @@ def test_a_volunteer_that_has_resigned_does_not_keep_its_election_in_use(tmp_pat
         election.volunteer()
         assert reader.read().declared == ["election:cron"]
         election.resign()
-        until(lambda: not ELECTIONS.get(caller)["cron"], "it has resigned")
+        until(lambda: not ELECTIONS.get(caller)["cron"], "the candidate has resigned")
         assert reader.read().declared == []

@@ -123,7 +123,7 @@ def test_metrics_and_the_report_name_only_the_set(here, reports, registry):
     assert [job["name"] for job in until(lambda: json.loads(here.health().report()).get("jobs"))] == ["reports"]
 
 
-def test_a_client_keeps_only_the_set(here, reports, monkeypatch):
+def test_the_metrics_of_a_client_list_the_set_but_not_its_items(here, reports, monkeypatch):
     monkeypatch.setattr(metric_readers, "_LISTING_SECONDS", 0.0)
     caller = caller_of(here)
     reader = metric_readers.ClientReader(caller, caller.running_loop())

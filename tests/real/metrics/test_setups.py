@@ -1,7 +1,7 @@
-"""The table of setups against truths: Prometheus gives the right answer, whichever worker it scrapes, or coord warns.
+"""For each backend and way of exposing metrics, either Prometheus gives the right answers or coord logs a warning.
 
-Prometheus must report one leader, the exact number of lock acquisitions, a hung holder, and no leader in an outage.
-CI runs three setups. `-m ""` runs all, and `-rP` prints the cells.
+Whichever worker it scrapes, Prometheus must report one leader, the exact number of lock acquisitions, a hung holder,
+and no leader in an outage. CI runs three setups. `-m ""` runs all, and `-rP` prints the result of each check.
 
 If a page shows only one of several workers, each worker must warn once, and only the answer about the outage must be
 right. In the other setups, replacing the workers one by one must log no warning, except those that load can cause.
@@ -33,9 +33,9 @@ SETUPS = [
         for backend in ("one_machine", "three_hosts", "clients", *STORES)
         for exposure in ("port", "registry", "multiprocess")
     ),
-    # The warning about the registry states that this is fine.
+    # The warning about the registry states that one target for each worker is a valid setup.
     *(Setup(store, "each_process") for store in STORES),
-    # A reload briefly gives a single worker a neighbour, which is no reason to warn.
+    # During a reload, a single worker briefly overlaps with its successor. That must not cause a warning.
     *(Setup(store, "registry", workers=1) for store in STORES),
 ]
 DEFAULT = [Setup("one_machine", "port"), Setup("postgresql", "registry"), Setup("etcd", "multiprocess")]
@@ -50,7 +50,7 @@ HUNG_HOLDER = {
 }
 #: coord logs some warnings about metrics only once their cause has lasted for 15 s. Only slow tests wait for them.
 LATE_WARNING_SECONDS = 17
-#: If load makes two workers overlap for this long, coord may take them for permanent neighbours.
+#: If load makes two workers overlap for this long, coord may warn as if both were permanent.
 RELOAD_SECONDS = 10
 #: Under load, the hung holder may last long enough to be logged, and a request to PostgreSQL may time out.
 LOAD_WARNING = re.compile(r"problem.*lock wait|cannot use PostgreSQL|PostgreSQL is available again")
@@ -69,7 +69,7 @@ def answer(deployment, query, scraped):
 def check(deployment, truths, *, warned=False):
     """Wait until every worker's page gives the right answers. If the workers have warned, only print the answers.
 
-    truths: for the name of each cell, its queries and their right values.
+    truths: for the name of each check, its queries and their expected values.
     """
     wrong = {}
     for scraped in deployment.routes():
@@ -88,7 +88,7 @@ def check(deployment, truths, *, warned=False):
 def acquire(deployment, name):
     """Acquire a lock in every worker, and return the query for the count with its right value."""
     total = 0
-    # The counts differ, so that counting one worker twice cannot make up for omitting another.
+    # The counts differ, so that counting one worker twice cannot compensate for omitting another.
     for count, worker in enumerate(deployment.workers, 2):
         for _ in range(count):
             worker.request(f"acquire/{name}")

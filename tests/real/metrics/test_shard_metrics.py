@@ -1,4 +1,4 @@
-"""The metrics of shards cover the forked workers of a machine, and outlive them."""
+"""The metrics of shards cover the forked workers of a machine, and remain after the workers are killed."""
 
 import os
 import signal

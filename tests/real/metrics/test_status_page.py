@@ -37,7 +37,7 @@ def test_the_page_shows_the_group_through_a_failover(tmp_path, browser):  # noqa
         assert {row[0][0]: row[1] for row in page.rows("members")}[killed.name] == "Raft leader"
         [[lock, holder, *_, token]] = page.until(lambda: page.rows("locks"))
         assert (lock, holder, token) == (HOSTILE, "worker", str(hold.token))
-        page.until(lambda: page.fact("Loop lag").strip().endswith("s"), "it compares two reports")
+        page.until(lambda: page.fact("Loop lag").strip().endswith("s"), "the loop lag, which needs two reports")
 
         client.decide(HOSTILE, 1, timeout=MAX_WAIT)
         page.until(lambda: page.rows("registers") == [[HOSTILE, "decision", "1"]])
@@ -109,7 +109,7 @@ def try_transfer(admin, name):
 
 def test_a_follower_shows_the_work_of_the_group(site):
     page, (first, second), (third, _) = site.page, site.workers["web-1"], site.workers["web-2"]
-    # These share the site, because starting it takes most of the time.
+    # These checks share the site, because starting it takes most of the time.
     check_a_healthy_group(page)
     check_jobs(page, first, third)
     check_locks_and_elections(page, second, third)
@@ -195,7 +195,7 @@ def check_shards(page, worker):
     worker.config["tenants/1"] = worker.config["tenants/2"] = True
     worker.shards("2-sync", prefix="tenants/").on_assigned(lambda shard: shard.stopping.wait())
     expected = [[HOSTILE, "5", "5", "0", "none"], ["2-sync", "2 under tenants/", "0", "0", f"{worker.name} (2)"]]
-    page.until(lambda: page.rows("shards") == expected, "it shows both sets, and the unowned one first")
+    page.until(lambda: page.rows("shards") == expected, "the page shows both sets, the unowned one first")
     assert "locks" not in page.sections()
     check_the_link_of_a_problem(page, HOSTILE)
 
@@ -226,7 +226,7 @@ def check_long_and_hostile_names(page, worker):
 def check_a_dead_member(page, workers):
     for worker in reversed(workers):
         worker.stop()
-    page.until(lambda: page.fact("Healthy members") == "2 of 3", "the follower misses the other follower")
+    page.until(lambda: page.fact("Healthy members") == "2 of 3", "the follower reports the other one as down")
     members = [row[:3] for row in page.rows("members")]
     assert members[2] == ["web-3", "follower", "down"]
     assert page.fact("Failures tolerated") == "0"
@@ -253,7 +253,7 @@ def check_the_report_of_an_elastic_group(page):
             f"This host: {HOSTILE}."
         )
         elastic.update(spares=None, spare_count=None, started_empty=now)
-        page.until(lambda: page.fact("Spares") == "see Raft leader", "a follower does not guess")
+        page.until(lambda: page.fact("Spares") == "see Raft leader", "a follower shows no count of spares")
         assert page.text("#notice").startswith("The group started empty")
 
 
@@ -266,4 +266,4 @@ def check_the_report_of_an_older_member(page):
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Report, "build", older_report)
-        page.until(lambda: page.fact("Healthy members") == "unknown", "it does not guess")
+        page.until(lambda: page.fact("Healthy members") == "unknown", "the page shows the health as unknown")

@@ -1,4 +1,4 @@
-"""A read for the metrics may still be queued when its client stops."""
+"""A read for the metrics that is still queued when its client stops does not log an error."""
 
 import logging
 

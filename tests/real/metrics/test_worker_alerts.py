@@ -175,7 +175,7 @@ def test_schedules_that_hang_or_whose_workers_have_all_stopped_fire_only_their_a
     def shown_by_all_members(expression):
         return {series["metric"]["node"] for series in prometheus.query(expression)} == set("abc")
 
-    # Neither may fire, although the due time of the second one has passed for longer than that of JOB.
+    # Neither healthy schedule may fire an alert, although "healthy/slow" has been due for longer than JOB.
     member.call("schedule", name="healthy/frequent")
     path, value = key_after_outage("healthy/slow")
     member.call("put", key=path, value=value)

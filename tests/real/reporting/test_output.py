@@ -1,5 +1,6 @@
-"""Compares the status, the listings, the dashboard's data and the metrics of an eventful group with golden files.
+"""Compares the status, the listings, the dashboard's data and the metrics of a group with golden files.
 
+The group has jobs, elections, shards and locks in many states.
 Scripts and alerts depend on this output. After an intended change, run
 `pytest tests/real/reporting/test_output.py --rewrite` and review the diff.
 """

@@ -1,4 +1,4 @@
-"""What the commands and a worker report while the store refuses writes, and afterwards."""
+"""The commands and the workers report a problem while the store refuses writes, and clear it afterwards."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def listed(report):
 
 
 @pytest.mark.parametrize("backend", [POSTGRESQL, ETCD])
-def test_commands_blame_the_store_instead_of_a_job_without_any_worker(site, monkeypatch):
+def test_commands_report_the_full_store_instead_of_a_job_without_any_worker(site, monkeypatch):
     causes.abandoned_schedule(site, monkeypatch).observer.stop()
     with refusing_writes(site):
         until(lambda: listed(site.status()) == [("writes", "critical", "group")], "only the store's problem")

@@ -15,7 +15,7 @@ from real.campaigns.schedules.journal import EXPIRED, FAULT, KILLED, RECOVERED
 from real.jobs.schedules.driver import Event, ScheduleDriver
 from support.waiting import until
 
-#: Periods to wait for another worker. A fault that hit a run by chance blocks the job, and is ended and tried again.
+#: Periods to wait for another worker. If a fault happens to hit a run, the job is blocked, so the fault is retried.
 _PERIODS_MAX = 5
 
 
@@ -26,7 +26,7 @@ def runs_after(driver: ScheduleDriver, moment: float, kind: str = "end") -> list
 def preferred(driver: ScheduleDriver) -> int:
     """Wait until one worker has completed two runs in a row, and return its pid early in the following period.
 
-    Workers of 0.3.0 compete for every run, so beside them this returns the worker of the latest run.
+    Workers of 0.3.0 compete for every run, so if there are any, this returns the worker of the latest run.
     """
     since = time.time()
 
@@ -41,7 +41,7 @@ def preferred(driver: ScheduleDriver) -> int:
 
 @contextmanager
 def fault(driver: ScheduleDriver, pid: int) -> Iterator[float]:
-    """Record the time from the start of a fault to the first run after its end. The block receives the start."""
+    """Record the time from the start of a fault to the first run after its end. Yields the start time."""
     yield driver.record(FAULT, pid).time
     ended = time.time()
     until(lambda: runs_after(driver, ended), "a run after the fault")
@@ -81,7 +81,7 @@ def _stall(driver: ScheduleDriver, stalled: Callable[[int], object], runs: int, 
             ends = {(end.due, end.pid) for end in runs_after(driver, stalled_at)}
             return [start for start in runs_after(driver, stalled_at, "start") if (start.due, start.pid) in ends]
 
-    return until(attempt, "another worker to step in")
+    return until(attempt, "another worker to take over")
 
 
 def freeze(driver: ScheduleDriver, runs: int = 1) -> list[Event]:
@@ -108,7 +108,7 @@ def freeze_all(driver: ScheduleDriver, pids: Collection[int]) -> list[Event]:
 
 
 def block(driver: ScheduleDriver, runs: int = 1) -> list[Event]:
-    """Block the event loop between two runs. The worker's threads, and so its session, continue."""
+    """Block the event loop between two runs. The worker's threads, and therefore its session, continue."""
     return _stall(driver, partial(_blocked, driver), runs)
 
 

@@ -13,7 +13,7 @@ KINDS = "start", "end", KILLED, EXPIRED, FAULT, RECOVERED
 
 
 def check(events: Sequence[Event]) -> None:
-    """Raise AssertionError unless each run is on time or late, alone, completed, and the only one for its due time.
+    """Raise AssertionError if a run starts early, overlaps another run, is not completed, or repeats a due time.
 
     The workers must have been stopped gracefully.
     """

@@ -1,4 +1,4 @@
-"""The checkers of the schedule campaign detect each kind of violation, and excuse only the worker that had a fault."""
+"""The checkers of the schedule campaign detect each kind of violation, and exempt only the worker that had a fault."""
 
 from __future__ import annotations
 

@@ -14,11 +14,11 @@ from support.releases import RELEASE_0_3, unpack
 # If a helper process starts too slowly, a worker runs the member instead, and freezing that worker stalls the group.
 pytestmark = [pytest.mark.alone, pytest.mark.skipif(sys.platform != "linux", reason="the faults read /proc")]
 
-#: No session expires, so another worker must step in while the stalled worker still counts as live.
+#: No session expires, so another worker must take over while the stalled worker still counts as live.
 STEADY = {"session_ttl": 300.0, "default_timeout": 60.0}
 
 
-def test_other_workers_step_in_for_the_preferred_worker(harness: Harness) -> None:
+def test_other_workers_take_over_from_the_preferred_worker(harness: Harness) -> None:
     # The member has its own process, because a frozen worker would otherwise stall the only member.
     driver = ScheduleDriver(harness, "gunicorn-asgi", [3], options=STEADY, mode="process")
     driver.start()

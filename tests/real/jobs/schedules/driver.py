@@ -23,7 +23,7 @@ from support.waiting import MAX_WAIT, until
 _WSGI = "real.jobs.schedules.wsgi:application"
 _ASGI = "real.jobs.schedules.asgi:application"
 _GUNICORN = "gunicorn", "--bind=unix:http", "--timeout=0"
-#: The command of each kind of server. The other kinds, "processes" and "etcd", start each worker by itself.
+#: The command of each kind of server. The other kinds, "processes" and "etcd", start each worker as a separate program.
 _SERVERS = {
     "uvicorn": ("uvicorn", _ASGI, "--uds=http"),
     "gunicorn": (*_GUNICORN, _WSGI),

@@ -1,4 +1,4 @@
-"""A write to a timetable's key may come between the read and the delete of its withdrawal."""
+"""Withdrawing a schedule deletes its timetable's key despite a concurrent write, unless a worker has redeclared it."""
 
 from __future__ import annotations
 

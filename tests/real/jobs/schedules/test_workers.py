@@ -10,9 +10,9 @@ import pytest
 from real.jobs.schedules.driver import ScheduleDriver
 from support.waiting import until
 
-#: A busy machine neither ends a session nor fails a call. Either could cause a legitimate second run.
+#: With these timeouts, load cannot expire a session or fail a call. Either could cause a legitimate second run.
 STEADY = {"session_ttl": 300.0, "default_timeout": 60.0}
-#: The workers on each machine, and the options. Only a worker on another machine has to wait for the session's end.
+#: The workers on each machine, and the options. Only a worker on another machine must wait for the session to expire.
 KILLS = {
     "same-machine": ([2], STEADY),
     "other-machine": ([1, 1, 1], {**STEADY, "heartbeat": 0.05, "election_timeout": (0.3, 0.6), "session_ttl": 2.0}),

@@ -1,4 +1,4 @@
-"""What all worker programs share: their settings, and the journal in which they record their runs."""
+"""Shared code of the worker programs: their settings, and the journal in which they record their runs."""
 
 from __future__ import annotations
 

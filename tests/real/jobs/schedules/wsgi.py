@@ -1,4 +1,4 @@
-"""A WSGI application that declares a schedule at import. It gets no requests, so its workers never call `here`."""
+"""A WSGI application that declares a schedule at import. It gets no requests, so its workers never use `here`."""
 
 from __future__ import annotations
 

@@ -21,7 +21,7 @@ from real.metrics.grafana.worker import JOBS
 from real.metrics.grafana.workload import WRITES, State
 
 Series = dict[str, Range]
-#: Marks a panel that must be empty. Any other empty expectation is a mistake in the test.
+#: Marks a panel that must be empty. Any other empty expectation is a bug in the test.
 NO_SERIES: Series = {}
 
 _RUNS = "coord_job_runs_total"
@@ -102,7 +102,7 @@ class Expected:
         return {"Schedules": table, "Time overdue": overdue}
 
     def _shards(self) -> dict[str, Series]:
-        """The scenario has no shards, so its other locks must not count. See `monitoring/test_shard_metrics.py`."""
+        """The scenario has no shards, so its other locks must not count. See `../test_shard_metrics.py`."""
         by_node = dict.fromkeys(("Items owned", "Items waited for", "Item moves"), dict.fromkeys(NODES, ZERO))
         return {"Shard items": {"items": ZERO, "unowned": ZERO}, **by_node}
 

@@ -1,4 +1,4 @@
-"""What a test has done, in the terms of the metrics that must show it."""
+"""Records a test's operations as the metric values that they must produce."""
 
 from __future__ import annotations
 

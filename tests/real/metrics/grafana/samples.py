@@ -26,7 +26,7 @@ class Samples:
         while problems:
             assert clock() < deadline, "\n".join(problems)
             time.sleep(0.1)
-            # A scrape in flight will be stored under its start time. Only up to `at` can nothing be added any more.
+            # A scrape in flight will be stored under its start time. So the samples are complete only up to `at`.
             scraped = [float(one["value"][1]) for one in self.prometheus.query("timestamp(up)")]
             if len(scraped) == len(self._targets) and (at := min(scraped)) > checked:
                 checked = at

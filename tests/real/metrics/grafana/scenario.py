@@ -44,7 +44,7 @@ def work(cluster: GunicornCluster, workload: Workload) -> None:
 
 
 def occupy_victims(cluster: GunicornCluster, workload: Workload) -> None:
-    """Give the workers that `kill` ends something to hold, which must disappear from the gauges."""
+    """Make the workers that `kill` will end hold locks and a leadership, which must then leave the gauges."""
     cluster.workers(WEB_2)[0].call("transfer_leadership", WEB_1)
     workload.elect(cluster.workers(WEB_1)[0], SCHEDULER)
     workload.request_lock(cluster.workers(WEB_1)[0], CONTENDED)

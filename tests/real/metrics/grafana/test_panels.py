@@ -1,4 +1,4 @@
-"""Every panel of the dashboard shows what gunicorn's workers did, although processes were killed halfway.
+"""Every panel of the Grafana dashboard shows what gunicorn's workers did, although processes were killed halfway.
 
 `pytest -m slow -s tests/real/metrics/grafana` prints the expected and the measured values of each panel.
 """

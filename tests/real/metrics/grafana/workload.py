@@ -1,4 +1,4 @@
-"""Operations on chosen workers. Each records what the metrics must show afterwards.
+"""Operations on chosen workers. Each records the values that the metrics must show afterwards.
 
 Counts are exact. A duration is a range, because the test knows only between which of its own steps an event happened.
 """
@@ -31,7 +31,7 @@ class Request:
 
 @dataclass
 class State:
-    """What the gauges must show."""
+    """The state that the gauges must show."""
 
     #: The requests for each lock, in the order of its queue: the first one holds it.
     locks: dict[str, list[Request]] = field(default_factory=dict)
@@ -180,7 +180,7 @@ class Workload:
     # -- Kills
 
     def forget_killed(self) -> None:
-        """Remove what killed workers held. Nobody is left to count the end of these holds."""
+        """Forget the locks and leaderships of killed workers. No process counts the end of these holds."""
         for queue in self.state.locks.values():
             queue[:] = [request for request in queue if request.worker.path.exists()]
         self.state.leaders = {name: one for name, one in self.state.leaders.items() if one.worker.path.exists()}

@@ -117,20 +117,20 @@ def both_lead(recorded: Recorded) -> None:
     [
         (change(3, revision=6), "after 7 was acknowledged"),
         (change(0, revision=6), "acknowledged at 6 and happened at 5"),
-        (change(0, outcome=REFUSED), "told refused, so without effect"),
+        (change(0, outcome=REFUSED), "got refused, so the write must have no effect"),
         (change(2, puts={"y": "else"}), "which nobody wrote"),
-        (change(1, expected=4), "as x was at 4; it was at 5"),
-        (change(2, puts={"y": "three", "z": "four"}), "half of"),
+        (change(1, expected=4), "expecting x at 4; it was at 5"),
+        (change(2, puts={"y": "three", "z": "four"}), "only part of"),
         (change(4, value="two"), "written once"),
-        (change(5, revision=5, value="one"), "that is where it was"),
+        (change(5, revision=5, value="one"), "was at the expected revision"),
         (never_deleted, "nobody had deleted it"),
         (change(6, revision=5, value="one"), "found x at 5 after 7"),
-        (change(6, revision=6, value="one"), "which never was"),
+        (change(6, revision=6, value="one"), "which is not in the history"),
         (change(6, invoked=0.1, returned=0.2), "before it was written"),
         (change(8, revision=5, value="one"), "found x at 5 after 7"),
         (change(9, revision=7, value="two"), "found x at 7 after 9"),
-        (forget(0, 2), "never told of"),
-        (swap_events, "told 5 after 7"),
+        (forget(0, 2), "never delivered"),
+        (swap_events, "delivered revision 5 after 7"),
         (tell_twice, "twice"),
         (tell_another_value, "else"),
         (both_lead, "all led in term 2"),
@@ -146,9 +146,9 @@ def test_each_violation_is_rejected(good: Recorded, spoil: Callable[[Recorded], 
 @pytest.mark.parametrize(
     ("ends", "why"),
     [
-        ([], "nobody is left"),
-        ([END, {}], "do not hold the same"),
-        ([{"y": ["else", 8]}], "which never was"),
+        ([], "no member is left"),
+        ([END, {}], "final states differ"),
+        ([{"y": ["else", 8]}], "which is not in the history"),
         ([{**END, "x": ["two", 7]}], "its last change is at 9"),
     ],
 )
@@ -181,11 +181,11 @@ def test_a_watch_gap_caused_by_a_snapshot_is_distinguished_from_a_lost_event(goo
     events = good.watches[0].events
     events[1:] = [Event("y", "three", 8, 5.0, True), Event("x", None, 10, 7.0, True)]
     assert checker.check_all(good)["changes"] == 4
-    with pytest.raises(AssertionError, match="a/1 watch was never told of 2 changes, nor that it was not"):
+    with pytest.raises(AssertionError, match="a/1 watch never delivered 2 changes, and reported no gap"):
         checker.check_gaps(good)
     events[0] = Event("y", "three", 8, 5.0)
     del events[1]
-    with pytest.raises(AssertionError, match="never told of"):
+    with pytest.raises(AssertionError, match="never delivered"):
         checker.check_all(good)
 
 
@@ -198,7 +198,7 @@ def test_a_lost_acknowledged_write_is_detected(good: Recorded) -> None:
 def test_a_member_without_a_majority_must_not_answer(good: Recorded) -> None:
     """Only a call that both starts and returns during the partition is a violation."""
     assert checker.check_alone(good, [Alone("b", 3.5, 5.9), Alone("b", 6.0, 6.9), Alone("a", 9.0, 9.9)]) == 2
-    with pytest.raises(AssertionError, match="b could reach no majority, and was answered"):
+    with pytest.raises(AssertionError, match="b could reach no majority, but completed a call"):
         checker.check_alone(good, [Alone("b", 2.9, 4.1)])
 
 

@@ -89,17 +89,17 @@ def look_late(scenario: Scenario) -> None:
 
 #: Each violation: a function that injects it, and a pattern for the checker's message.
 MUTANTS: dict[str, tuple[Callable[[Scenario], Any], str]] = {
-    "two hold at once": (lambda scenario: setattr(scenario.truth, "most", 2), "2 held the lock at once"),
+    "two hold at once": (lambda scenario: setattr(scenario.truth, "most", 2), "2 contenders held the lock at once"),
     "one is granted before the other is gone": (lambda s: setattr(s.truth.grants[1], "gone", 41), "overlaps"),
-    "one is never gone": (lambda s: setattr(s.truth.grants[3], "gone", 0), "is held still"),
+    "one is never gone": (lambda s: setattr(s.truth.grants[3], "gone", 0), "is still held"),
     "a token that goes down": (lambda s: setattr(s.truth.grants[2], "token", 115), "tokens do not rise"),
     "a stale write in the file": (
         lambda s: s.file.writes.append(Written(120, "b contender 0", 4)),
         "write 4 has token 120 after 150",
     ),
-    "a lost change of the counter": (lambda s: setattr(s.file.writes[1], "counter", 1), "one was lost"),
+    "a lost change of the counter": (lambda s: setattr(s.file.writes[1], "counter", 1), "an update was lost"),
     "a counter that nobody wrote": (lambda s: setattr(s.file, "counter", 4), "the counter is 4 after 3"),
-    "a write by somebody else": (lambda s: setattr(s.file.writes[1], "contender", "b contender 0"), "is not of"),
+    "a write by somebody else": (lambda s: setattr(s.file.writes[1], "contender", "b contender 0"), "was not made by"),
     "a write without a hold": (
         lambda s: s.file.writes.append(Written(160, "b contender 0", 4)),
         "nobody was granted",
@@ -107,15 +107,21 @@ MUTANTS: dict[str, tuple[Callable[[Scenario], Any], str]] = {
     "a write that is gone": (lambda s: forget_last(s.file), "does not show it"),
     "a refusal of one who held": (lambda s: change(s, 1, newest=110), "while it held"),
     "a refusal for nobody": (lambda s: change(s, 1, newest=99), "nobody was granted"),
-    "a release of what was lost": (lambda s: change(s, 1, release="ok"), "told that it was released"),
-    "a hold that the log has not": (lambda s: s.truth.grants.pop(0), "the log has not|nobody was granted"),
-    "another token than in the log": (lambda s: change(s, 3, token=151), "no contender|in the log"),
+    "a release of what was lost": (lambda s: change(s, 1, release="ok"), "its release succeeded"),
+    "a hold that the log has not": (
+        lambda s: s.truth.grants.pop(0),
+        "a hold that is not in the log|nobody was granted",
+    ),
+    "another token than in the log": (
+        lambda s: change(s, 3, token=151),
+        "no contender recorded|differs from .* in the log",
+    ),
     "told that it holds when another does": (
         lambda s: change(s, 0, looks=[(2.06, True)]),
-        "was told at 2.0600 that it holds",
+        "saw a valid hold at 2.0600",
     ),
     "told so after it was stopped": (look_late, "after it had been stopped"),
-    "not told that it was lost": (lambda s: change(s, 1, lost=None), "was not told that it was lost"),
+    "not told that it was lost": (lambda s: change(s, 1, lost=None), "was not notified of its loss"),
 }
 
 

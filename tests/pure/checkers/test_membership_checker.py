@@ -48,7 +48,7 @@ def test_failures_explained_by_an_action_are_accepted() -> None:
     ids=lambda one: f"{one.error} of {one.where} at {one.began}",
 )
 def test_unexplained_failures_are_rejected(bad: Failure) -> None:
-    with pytest.raises(AssertionError, match=r"a write failed|nothing was done"):
+    with pytest.raises(AssertionError, match=r"a write failed|without a disruption"):
         check_failures([bad], ACTIONS, gone="b")
 
 
@@ -56,7 +56,7 @@ def test_an_election_explains_an_unknown_outcome() -> None:
     """On a busy machine, the leader can change without any injected fault."""
     unknown = failure("c", "OutcomeUnknown", 2.0, 4.0)
     assert check_failures([unknown], ACTIONS, "b", elected=[1.0, 3.0]) == {"OutcomeUnknown": 1}
-    with pytest.raises(AssertionError, match="nothing was done"):
+    with pytest.raises(AssertionError, match="without a disruption"):
         check_failures([unknown], ACTIONS, "b", elected=[1.0, 4.5])
 
 
@@ -130,8 +130,8 @@ def a_newer_token(reports: list[dict[str, Any]], holders: dict[str, Any]) -> Non
     ("harm", "says"),
     [
         (put("token", 100), "same token"),
-        (put("gaps", [[3, 5]]), "left out"),
-        (put("gaps", [[3, 3]]), "told values again"),
+        (put("gaps", [[3, 5]]), "skipped values"),
+        (put("gaps", [[3, 3]]), "repeated values"),
         (another_holds, "is held by"),
         (a_newer_token, "is held by"),
     ],

@@ -183,7 +183,7 @@ class Running(ExitStack):
         return (self._directory / "log").read_text()
 
     def await_output(self, text, offset=0):
-        self._await(lambda: text in self.output()[offset:], f"it prints {text!r}")
+        self._await(lambda: text in self.output()[offset:], f"the program prints {text!r}")
 
     def check_works(self):
         """Wait for work that the program does after this call."""
@@ -195,10 +195,10 @@ class Running(ExitStack):
             for key in self._program.writes:
                 here.config.delete(key)
             if self._program.job:
-                self._await(self._trigger, "it runs its job", interval=3)
-            self._await(lambda: all(key in here.config for key in self._program.writes), "it writes its keys")
+                self._await(self._trigger, "the program runs its job", interval=3)
+            self._await(lambda: all(key in here.config for key in self._program.writes), "the program writes its keys")
             if any("@here.on_leader" in code for code in self._program.files.values()):
-                self._await(here.election("leader").leader, "it leads")
+                self._await(here.election("leader").leader, "the program leads")
             if self.name == "tutorial":
                 here.config["flags/offset"] = offset
                 self.await_output(f"sees flags/offset = {offset}")

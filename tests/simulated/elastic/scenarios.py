@@ -332,7 +332,7 @@ def partitioned(run: Run) -> Results:
     sim.run(run.size(30, 300))
     for pod in new:
         why = pod.replica.elastic.why()
-        sim.checkers.require(any(silent.address in why for silent in old), f"{pod} names no silent address")
+        sim.checkers.require(any(silent.address in why for silent in old), f"{pod} does not report the silent address")
     return _reunite(sim)
 
 

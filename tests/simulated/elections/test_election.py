@@ -307,7 +307,7 @@ def test_a_partitioned_leader_stops_before_another_starts(group: Group) -> None:
     assert b.is_leader
     assert not a.is_leader
     b.resign()
-    group.wait_until(lambda: a.is_leader, what="the one that was cut off to stand again by itself")
+    group.wait_until(lambda: a.is_leader, what="the partitioned candidate to campaign again and lead")
 
 
 def test_a_paused_leader_detects_the_loss_from_its_clock(group: Group) -> None:

@@ -156,7 +156,7 @@ def test_a_candidate_whose_hook_raises_resigns_and_campaigns_again_later(
     assert election.failures == 1
     assert len(after) == 1, "later hooks must not be called"
     other.volunteer()
-    group.wait_until(lambda: other.is_leader, timeout=1.0, what="another one, at once: it was released, not lost")
+    group.wait_until(lambda: other.is_leader, timeout=1.0, what="another leader, without a lock-delay")
     other.close()
     group.wait_until(lambda: election.is_leader)
     assert group.now - after[0] >= TTL

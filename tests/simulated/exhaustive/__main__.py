@@ -17,28 +17,42 @@ from simulated.exhaustive.trace import Trace
 def options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python tests exhaustive", description=__doc__)
     parser.add_argument(
-        "--known", action="store_true", help="every scope of simulated.exhaustive.known, some minutes in all"
+        "--known", action="store_true", help="search every scope of simulated.exhaustive.known (takes minutes)"
     )
-    parser.add_argument("--terms", type=int, default=2, help="nobody stands for a newer term (2)")
-    parser.add_argument("--entries", type=int, default=2, help="nobody proposes to a log of this length (2)")
-    parser.add_argument("--crashes", type=int, default=0, help="of all members together (0)")
-    parser.add_argument("--rounds", type=int, default=1, help="of one leader; more than 1 allows heartbeats (1)")
-    parser.add_argument("--reads", type=int, default=0, help="asked of anybody (0)")
+    parser.add_argument(
+        "--terms", type=int, default=2, help="the highest term in which a member campaigns (default: 2)"
+    )
+    parser.add_argument("--entries", type=int, default=2, help="the log length at which proposals stop (default: 2)")
+    parser.add_argument(
+        "--crashes", type=int, default=0, help="the total number of crashes of all members (default: 0)"
+    )
+    parser.add_argument(
+        "--rounds", type=int, default=1, help="the rounds of each leader; more than 1 allows heartbeats (default: 1)"
+    )
+    parser.add_argument("--reads", type=int, default=0, help="the total number of reads (default: 0)")
     parser.add_argument(
         "--pre-votes", choices=[REAL, FREE, INSTANT], default=INSTANT, help="see simulated.exhaustive.scope"
     )
     parser.add_argument("--disks", choices=[SLOW, INSTANT], default=INSTANT, help="see simulated.exhaustive.scope")
-    parser.add_argument("--stickiness", action="store_true", help="voters may also refuse because they hear a leader")
+    parser.add_argument(
+        "--stickiness", action="store_true", help="voters may also refuse because they have a live leader"
+    )
     parser.add_argument("--small-appends", action="store_true", help="one batch in each append")
     parser.add_argument("--change", action="append", default=[], help='a membership change, such as "remove c"')
     parser.add_argument("--joined", action="store_true", help="two messages may arrive within one iteration")
     parser.add_argument(
-        "--old-messages", action="store_true", help="they still arrive in newer terms; many more states"
+        "--old-messages", action="store_true", help="also deliver messages of older terms; adds many states"
     )
-    parser.add_argument("--harm-only", action="store_true", help="look for harm, not for the broken promises before it")
-    parser.add_argument("--opening", default="", help='what happens first: "a stands; a > b; b > a"')
-    parser.add_argument("--states", type=int, default=1 << 62, help="stop after so many")
-    parser.add_argument("--seconds", type=float, default=float("inf"), help="stop after so many, of CPU time")
+    parser.add_argument(
+        "--harm-only",
+        action="store_true",
+        help="check only for user-visible harm, not for the broken invariants that cause it",
+    )
+    parser.add_argument(
+        "--opening", default="", help='steps to run before the search, such as "a stands; a > b; b > a"'
+    )
+    parser.add_argument("--states", type=int, default=1 << 62, help="stop after this many states")
+    parser.add_argument("--seconds", type=float, default=float("inf"), help="stop after this many CPU seconds")
     return parser.parse_args()
 
 

@@ -148,7 +148,7 @@ class Process:
             raise
         except AssertionError as error:
             # The core asserts some invariants itself.
-            raise Violation(f"the core's own assertion: {error}") from error
+            raise Violation(f"an assertion of the core failed: {error}") from error
         core = self.core
         forget_times(core)
         made = self._made
@@ -274,20 +274,27 @@ class Process:
         if isinstance(message, VoteRequest | VoteResponse) and message.pre:
             return
         told = type(message).__name__
-        self._promise(term <= disk.hard_state[0], f"{told} in term {term}, its disk knows {disk.hard_state[0]}")
+        self._promise(
+            term <= disk.hard_state[0], f"sends {told} in term {term}, but its disk has term {disk.hard_state[0]}"
+        )
         if isinstance(message, VoteRequest):
-            self._promise(self._keeps(term, core.name), f"stands in term {term}, its disk says {self._durable}")
+            self._promise(self._keeps(term, core.name), f"campaigns in term {term}, but its disk has {self._durable}")
         elif isinstance(message, VoteResponse) and message.granted:
-            self._promise(self._keeps(term, send.to), f"votes for {send.to} in {term}, its disk says {self._durable}")
+            self._promise(
+                self._keeps(term, send.to), f"votes for {send.to} in {term}, but its disk has {self._durable}"
+            )
         elif isinstance(message, Append | Heartbeat):
-            self._promise(core.role == LEADER and core.term == term, f"{told} in term {term}, and does not lead in it")
+            self._promise(
+                core.role == LEADER and core.term == term, f"sends {told} in term {term}, in which it is not the leader"
+            )
         elif isinstance(message, AppendResponse) and message.success:
             held = log_term(disk.log, message.index)
-            self._promise(held is not None, f"acknowledges {message.index}, its disk ends at {log_end(disk.log)}")
+            self._promise(held is not None, f"acknowledges {message.index}, but its disk ends at {log_end(disk.log)}")
             if term == core.term:
                 known = core.log.term_at(message.index)
                 self._promise(
-                    held == known, f"acknowledges {message.index} of term {known}, its disk has one of {held}"
+                    held == known,
+                    f"acknowledges {message.index} of term {known}, but the entry on its disk has term {held}",
                 )
             made.acknowledged.add((send.to, term, message.index, held))
         elif isinstance(message, HeartbeatResponse) and message.verified:
@@ -299,26 +306,34 @@ class Process:
 def _check_step(before: Local, after: Local, *, restarted: bool) -> None:
     old, new = before.core, after.core
     disk = after.disk
-    require(disk.hard_state[0] >= before.disk.hard_state[0], f"term {disk.hard_state[0]} on disk, was {before.disk}")
-    require(new.commit <= log_end(new.log), f"committed {new.commit}, the log ends at {log_end(new.log)}")
-    require(new.persisted <= log_end(new.log), f"durable {new.persisted}, the log ends at {log_end(new.log)}")
+    require(
+        disk.hard_state[0] >= before.disk.hard_state[0],
+        f"the term on disk decreases to {disk.hard_state[0]}; the disk was {before.disk}",
+    )
+    require(new.commit <= log_end(new.log), f"the commit index is {new.commit}, but the log ends at {log_end(new.log)}")
+    require(
+        new.persisted <= log_end(new.log),
+        f"the durable index is {new.persisted}, but the log ends at {log_end(new.log)}",
+    )
     for index in range(1, new.persisted + 1):
         held, known = log_term(disk.log, index), log_term(new.log, index)
-        require(held == known, f"takes entry {index} of term {known} for durable, its disk has one of {held}")
+        require(
+            held == known, f"treats entry {index} of term {known} as durable, but the entry on its disk has term {held}"
+        )
     if restarted:
         require(new.role not in (PRE_CANDIDATE, CANDIDATE, LEADER), f"starts as {new.role}")
         return
-    require(new.term >= old.term, f"term {new.term} after {old.term}")
+    require(new.term >= old.term, f"the term decreases from {old.term} to {new.term}")
     if new.term == old.term:
         require(old.vote in ("", new.vote), f"voted for {old.vote} in term {new.term}, now for {new.vote!r}")
-    require(new.commit >= old.commit, f"commit {new.commit} after {old.commit}")
+    require(new.commit >= old.commit, f"the commit index decreases from {old.commit} to {new.commit}")
     for index in range(1, old.commit + 1):
         was, now = log_term(old.log, index), log_term(new.log, index)
-        require(was == now, f"entry {index} was committed with term {was}, and is now of {now}")
+        require(was == now, f"entry {index} was committed with term {was}, but now has term {now}")
         held, holds = log_term(before.disk.log, index), log_term(disk.log, index)
         require(held != was or holds == was, f"entry {index} of term {was} was committed; the disk drops it")
     if old.role == new.role == LEADER and old.term == new.term:
-        require(new.log[: len(old.log)] == old.log, f"leads, and changes its log from {old.log} to {new.log}")
+        require(new.log[: len(old.log)] == old.log, f"the leader rewrites its log from {old.log} to {new.log}")
 
 
 def log_end(log: tuple[tuple[int, int, int, int], ...]) -> int:

@@ -71,7 +71,7 @@ def problem_of(outcome: Outcome, states: int) -> str:
     if outcome.violation:
         return outcome.violation
     if not outcome.complete:
-        return f"{outcome.frontier} states were not looked at"
+        return f"{outcome.frontier} states were not explored"
     if outcome.states != states:
-        return f"{outcome.states} states, once {states}: the core behaves otherwise than it did"
+        return f"{outcome.states} states, expected {states}: the core's behaviour has changed"
     return ""

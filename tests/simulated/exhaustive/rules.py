@@ -50,12 +50,15 @@ def check_group(iteration: Iteration, group: Sequence[Local], history: History, 
         for to, term, index, held in iteration.acknowledged:
             _agrees(f"{local.name} acknowledges", group, to, term, index, held)
         for to, term, index, held in iteration.agreed:
-            _agrees(f"{local.name} says it agrees up to", group, to, term, index, held)
+            _agrees(f"{local.name} reports a matching log up to", group, to, term, index, held)
         for index in [*iteration.told, *(index for _, index in iteration.reads)]:
-            require(index <= len(history.committed), f"a read at {index}, committed {len(history.committed)}")
+            require(
+                index <= len(history.committed),
+                f"a read uses index {index}, but the commit index is {len(history.committed)}",
+            )
     for read, index in iteration.reads:
         asked = history.asked[read - 1]
-        require(index >= asked, f"read {read} is answered as of {index}; {asked} was committed when it was asked")
+        require(index >= asked, f"read {read} is answered as of {index}; {asked} was committed before the request")
     return history
 
 
@@ -64,13 +67,13 @@ def _committed(local: Local, group: Sequence[Local], history: History, harm_only
     core, known = local.core, history.committed
     for index in range(1, min(core.commit, len(known)) + 1):
         term, was = log_term(core.log, index), known[index - 1][0]
-        require(term == was, f"{local.name} commits {index} of term {term}; one of term {was} was committed there")
+        require(term == was, f"{local.name} commits {index} of term {term}; an entry of term {was} was committed there")
     if core.commit <= len(known):
         return history
     index = core.commit
     require(
         core.role == LEADER or index <= core.leader_persisted or harm_only,
-        f"{local.name} does not lead, and commits {index}, which nobody committed before",
+        f"{local.name} is not the leader, but is the first to commit {index}",
     )
     term = log_term(core.log, index)
     require(
@@ -95,7 +98,8 @@ def _leader_is_complete(local: Local, history: History) -> None:
         held = log_term(core.log, index)
         require(
             committed_in > core.term or held == term,
-            f"{local.name} leads term {core.term}; at {index} it has {held}, term {committed_in} committed {term}",
+            f"{local.name} leads term {core.term} with an entry of term {held} at {index}, "
+            f"but term {committed_in} committed an entry of term {term} there",
         )
 
 
@@ -125,4 +129,4 @@ def _agrees(says: str, group: Sequence[Local], to: str, term: int, index: int, h
     for other in group:
         if other.name == to and other.core.role == LEADER and other.core.term == term:
             theirs = log_term(other.core.log, index)
-            require(theirs == held, f"{says} {index} of term {held}; {to} has one of term {theirs} there")
+            require(theirs == held, f"{says} {index} of term {held}; {to} has an entry of term {theirs} there")

@@ -119,7 +119,7 @@ class Outcome:
         return not self.violation and not self.frontier
 
     def describe(self) -> str:
-        end = "COMPLETE" if self.complete else f"{self.frontier} states not looked at"
+        end = "COMPLETE" if self.complete else f"{self.frontier} states not explored"
         if self.violation:
             end = f"VIOLATION after {len(self.steps)} steps: {self.violation}"
         return (

@@ -38,8 +38,8 @@ def test_an_old_leader_and_a_new_one_answer_no_stale_read() -> None:
 
 def test_a_violation_an_incomplete_search_or_a_changed_state_count_is_reported() -> None:
     scope, states = SMALL["slow disks"]
-    assert "once 1:" in problem_of(Search(scope).run(), 1)
-    assert "not looked at" in problem_of(Search(scope).run(max_states=100), states)
+    assert "expected 1:" in problem_of(Search(scope).run(), 1)
+    assert "not explored" in problem_of(Search(scope).run(max_states=100), states)
     mutant = MUTANTS[0]
     with applied(mutant):
         outcome = Search(mutant.scope).run()
@@ -83,7 +83,7 @@ def test_a_trace_is_readable() -> None:
     scope = replace(mutant.scope, harm_only=True)
     with applied(mutant):
         text = _trace_text(scope, Search(scope).run())
-    assert "waits in vain" in text
+    assert "times out" in text
     assert "VoteRequest(term=1" in text
     assert "led term 1, now" in text.splitlines()[-1]
 

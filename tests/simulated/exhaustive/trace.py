@@ -180,20 +180,22 @@ def _describe_iteration(given: Input, iteration: Iteration) -> str:
 def _describe_input(given: Input) -> str:
     kind = given[0]
     if kind == "deliver":
-        late = ", long after it last heard anything," if given[1] else ""
-        return f"hears{late} " + " and ".join(f"from {sender}: {_describe_message(said)}" for sender, said in given[2:])
+        late = ", after a long silence," if given[1] else ""
+        return f"receives{late} " + " and ".join(
+            f"from {sender}: {_describe_message(said)}" for sender, said in given[2:]
+        )
     if kind == "cut short":
-        return f"{_describe_input(given[1])}, and crashes before its disk has done anything; starts again"
+        return f"{_describe_input(given[1])}, and crashes before any write reaches its disk; restarts"
     return {
-        "timeout": "waits in vain",
-        "pre-vote": "is told that another would vote for it",
+        "timeout": "times out",
+        "pre-vote": "wins the pre-vote",
         "beat": "sends its heartbeats",
         "propose": "takes a proposal",
-        "forward": f"takes a proposal of {given[-1]}",
+        "forward": f"takes a proposal from {given[-1]}",
         "change": f"is asked to {' '.join(map(str, given[1:]))}",
         "read": f"is asked for read {given[-1]}",
         "sync": f"has its oldest {given[-1]} writes on disk",
-        "crash": f"crashes, the oldest {given[-1]} of the waiting writes being on disk; starts again",
+        "crash": f"crashes with the oldest {given[-1]} pending writes on disk; restarts",
     }[kind]
 
 

@@ -134,12 +134,12 @@ def test_a_stopped_member_leaves_immediately_and_a_dead_one_when_its_session_exp
     Party(victim, "p").join()
     Party(other, "p").join()
     victim.stop()
-    group.wait_until(lambda: other.name in watcher and len(watcher) == 1, 2, "the end of the one that stopped")
+    group.wait_until(lambda: other.name in watcher and len(watcher) == 1, 2, "the stopped member to leave the party")
     group.restart(victim)
     group.kill(other)
     group.run(TTL / 2)
     assert list(watcher) == [other.name], "a dead member stays until its session expires"
-    group.wait_until(lambda: not list(watcher), 2 * TTL, "the end of the one that died")
+    group.wait_until(lambda: not list(watcher), 2 * TTL, "the killed member to leave the party")
 
 
 def test_a_member_rejoins_automatically_after_losing_its_session(group: Group) -> None:
@@ -153,7 +153,7 @@ def test_a_member_rejoins_automatically_after_losing_its_session(group: Group) -
     for _ in range(3):
         before, id = len(seen), node.session.id
         group.lose_lock_now(node)
-        group.wait_until(partial(has_grown, seen, before + 2), 20, "its coming back")
+        group.wait_until(partial(has_grown, seen, before + 2), 20, "the member to rejoin")
         assert node.session.id != id
         assert seen[before:] == [{}, {node.name: 1}]
     assert party.joined
@@ -165,10 +165,10 @@ def test_a_partitioned_member_expires_and_rejoins(group: Group) -> None:
     party.join()
     assert view.members(linearizable=True) == {node.name: "v"}
     group.partition([node])
-    group.wait_until(lambda: not len(view), 3 * TTL, "the end of its session")
+    group.wait_until(lambda: not len(view), 3 * TTL, "the member's session to end")
     assert len(party) == 1, "a partitioned member cannot see its own expiry"
     group.heal()
-    group.wait_until(lambda: view.members() == {node.name: "v"}, 30, "its coming back")
+    group.wait_until(lambda: view.members() == {node.name: "v"}, 30, "the member to rejoin")
 
 
 def test_a_partitioned_leader_rejoins(group: Group) -> None:
@@ -178,9 +178,9 @@ def test_a_partitioned_leader_rejoins(group: Group) -> None:
     view = Party(others[0], "p")
     group.partition([old])
     group.wait_until(lambda: others[0].cluster.leader() in (others[0].name, others[1].name), 20)
-    group.wait_until(lambda: not len(view), 4 * TTL, "the end of its session")
+    group.wait_until(lambda: not len(view), 4 * TTL, "the member's session to end")
     group.heal()
-    group.wait_until(lambda: list(view) == [old.name], 30, "its coming back")
+    group.wait_until(lambda: list(view) == [old.name], 30, "the member to rejoin")
 
 
 def test_a_change_of_leader_does_not_change_the_party(group: Group) -> None:
@@ -242,7 +242,7 @@ def test_a_process_that_starts_again_has_to_join_again(group: Group) -> None:
     view = Party(other, "p")
     group.kill(node)
     again = group.restart(node.name)
-    group.wait_until(lambda: not len(view), 8, "the end of its predecessor")
+    group.wait_until(lambda: not len(view), 8, "the previous process to leave the party")
     party = Party(again, "p", "new")
     party.join()
     assert view.members(linearizable=True) == {node.name: "new"}
@@ -258,7 +258,7 @@ def test_a_member_does_not_adopt_the_key_of_its_predecessor(group: Group) -> Non
     again = group.restart(node.name)
     party = Party(again, "p", "v")
     store = again._caller.loop.engine.machine.store
-    group.wait_until(lambda: store.get(f"coord/party/p/{node.name}"), 10, "what the predecessor left")
+    group.wait_until(lambda: store.get(f"coord/party/p/{node.name}"), 10, "the key of the previous process")
     party.join()
     entry = again.config.entry(f"coord/party/p/{node.name}")
     assert entry is not None
@@ -271,7 +271,7 @@ def test_a_rejected_rejoin_is_retried_until_it_succeeds(group: Group, caplog: py
     party.join()
     group.wait_converged()
     group.partition([node])
-    group.wait_until(lambda: key not in other.config, 3 * TTL, "the end of its session")
+    group.wait_until(lambda: key not in other.config, 3 * TTL, "the member's session to end")
     other.config.put(key, "squatter", ephemeral=True)
     group.heal()
     group.wait_until(lambda: node.session.state == "VALID", 30, "another session")
@@ -283,7 +283,7 @@ def test_a_rejected_rejoin_is_retried_until_it_succeeds(group: Group, caplog: py
     with pytest.raises(coord.Conflict):
         party.join()
     other.config.delete(key)
-    group.wait_until(lambda: party.members() == {node.name: "v"}, 3, "its coming back")
+    group.wait_until(lambda: party.members() == {node.name: "v"}, 3, "the member to rejoin")
 
 
 def test_handles_may_join_by_names_of_their_own(group: Group) -> None:
@@ -308,7 +308,7 @@ def test_handles_of_one_coordinator_are_one_member_until_the_last_leaves(group: 
     three.leave()
     assert one.members() == {node.name: "two"}, "leave() on a handle that has not joined must do nothing"
     two.leave()
-    group.wait_until(lambda: one.members() == {node.name: "one"}, 5, "the value of the one that is left")
+    group.wait_until(lambda: one.members() == {node.name: "one"}, 5, "the value of the remaining handle")
     one.join()
     one.leave()
     assert one.members() == {}
@@ -340,7 +340,7 @@ def test_a_leave_that_timed_out_completes_later(group: Group) -> None:
         party.leave(timeout=1.0)
     assert not party.joined
     group.heal()
-    group.wait_until(lambda: view.members() == {}, 30, "its leaving")
+    group.wait_until(lambda: view.members() == {}, 30, "the member to leave")
     # A `with` does not hide what was raised inside of it.
     with pytest.raises(ZeroDivisionError), party:
         cut_off_and_fail(group)
@@ -571,13 +571,13 @@ class Participant:
 def all_enter(group: Group, *participants: Participant) -> None:
     for one in participants:
         one.start_entering()
-    group.wait_until(lambda: all(one.inside for one in participants), 30, "all to begin")
+    group.wait_until(lambda: all(one.inside for one in participants), 30, "all participants to enter")
 
 
 def all_leave(group: Group, *participants: Participant) -> None:
     for one in participants:
         one.start_leaving()
-    group.wait_until(lambda: all(one.ended for one in participants), 30, "all to end")
+    group.wait_until(lambda: all(one.ended for one in participants), 30, "all participants to leave")
 
 
 def test_participants_enter_and_leave_together_in_every_round(group: Group) -> None:
@@ -588,13 +588,13 @@ def test_participants_enter_and_leave_together_in_every_round(group: Group) -> N
         group.run(5.0)
         assert (a.waits, b.waits) == (True, True), "one participant has not arrived yet"
         assert c.barrier.enter(timeout=10)
-        group.wait_until(lambda: a.inside and b.inside, 1, "all to begin")
+        group.wait_until(lambda: a.inside and b.inside, 1, "all participants to enter")
         b.start_leaving()
         c.start_leaving()
         group.run(5.0)
         assert (b.ended, c.ended) == (False, False), "one participant is still inside"
         assert a.barrier.leave(timeout=10)
-        group.wait_until(lambda: b.ended and c.ended, 1, "all to end")
+        group.wait_until(lambda: b.ended and c.ended, 1, "all participants to leave")
     group.run(0.1)
     assert keys(group["a"]) == []
 
@@ -669,7 +669,7 @@ def test_a_participant_that_dies_while_waiting_does_not_count(group: Group) -> N
     group.run(TTL)
     assert (alive.waits, late.waits) == (True, True), "one of the three is dead"
     assert spare.barrier.enter(timeout=20)
-    group.wait_until(lambda: alive.inside and late.inside, 1, "all to begin")
+    group.wait_until(lambda: alive.inside and late.inside, 1, "all participants to enter")
 
 
 def test_a_participant_that_dies_inside_has_left(group: Group) -> None:
@@ -699,7 +699,7 @@ def test_a_waiting_participant_rejoins_after_losing_its_session(group: Group) ->
         group.run(1.0)
         assert one.waits
     assert DoubleBarrier(other, "d", 2).enter(timeout=20)
-    group.wait_until(lambda: one.inside, 1, "the one that waits")
+    group.wait_until(lambda: one.inside, 1, "the waiting participant to enter")
 
 
 def test_a_participant_that_loses_its_session_inside_neither_waits_nor_blocks_others(group: Group) -> None:
@@ -741,7 +741,7 @@ def test_a_surplus_participant_waits_for_the_next_round(group: Group) -> None:
     for one in five:
         one.start_entering()
     for left in (3, 1):
-        group.wait_until(lambda: sum(one.inside for one in five) == 2, 20, "two to begin")
+        group.wait_until(lambda: sum(one.inside for one in five) == 2, 20, "two participants to enter")
         group.run(5.0)
         assert (sum(one.inside for one in five), sum(one.waits for one in five)) == (2, left)
         all_leave(group, *[one for one in five if one.inside])
@@ -774,9 +774,9 @@ def test_a_partitioned_participant_gets_an_unknown_outcome(group: Group) -> None
     assert not victim.inside
     assert well.barrier.leave(timeout=60), "the partitioned participant leaves when its session expires"
     group.heal()
-    group.wait_until(lambda: victim.ended, 30, "its seat to be given up")
+    group.wait_until(lambda: victim.ended, 30, "the victim to give up its place")
     group.wait_until(
-        lambda: not any(other.config.entry(key).session for key in keys(other)), 30, "the others to see that"
+        lambda: not any(other.config.entry(key).session for key in keys(other)), 30, "the ephemeral keys to be removed"
     )
     assert not well.barrier.enter(timeout=5), "nobody else is there"
     all_enter(group, victim, well)

@@ -58,7 +58,7 @@ def test_the_deadline_holds_without_a_quorum_and_on_a_paused_member(group: Group
     assert node.lock("lock").acquire(timeout=2.0) is None
     assert group.now - started_at == pytest.approx(2.0)
     group.resume(node)
-    group.wait_until(lambda: idle(node), what="nothing left of what timed out")
+    group.wait_until(lambda: idle(node), what="the cleanup of the timed-out request")
 
 
 def test_a_request_that_timed_out_in_flight_is_not_granted_later(group: Group) -> None:
@@ -157,7 +157,7 @@ def test_a_partitioned_holder_detects_the_loss_before_the_next_grant(group: Grou
     assert not hold.lost.is_set(), "the partitioned holder cannot have learned of the loss yet"
     assert granted.token > hold._request.token
     group.heal()
-    group.wait_until(hold.lost.is_set, what="the news")
+    group.wait_until(hold.lost.is_set, what="the loss to be reported")
     with pytest.raises(coord.NotHeld, match="session expired"):
         hold.release()
     assert granted.held()
@@ -184,7 +184,7 @@ def test_a_lock_survives_the_loss_of_the_quorum(group: Group) -> None:
     group.run(25.0)
     assert not hold.held()
     group.heal()
-    group.wait_until(hold.held, what="the hold to be good again")
+    group.wait_until(hold.held, what="the hold to be valid again")
     assert hold.token == token
     hold.release()
     assert idle(node)
@@ -233,7 +233,7 @@ def test_a_block_is_not_entered_with_an_unconfirmed_hold(group: Group) -> None:
     with pytest.raises(coord.LockLost, match="lease has run out"):
         hold.__enter__()
     group.heal()
-    group.wait_until(lambda: idle(node), what="it to be given up")
+    group.wait_until(lambda: idle(node), what="the hold to be released")
 
 
 def test_a_block_that_cannot_confirm_its_hold_raises(group: Group) -> None:
@@ -261,7 +261,7 @@ def test_callbacks_for_the_loss(group: Group) -> None:
     group.wait_until(lambda: len(received) == 2, what="both callbacks")
     assert received == ["broken: expired", "expired"]
     hold.on_lost(received.append)
-    group.wait_until(lambda: len(received) == 3, what="one that comes late")
+    group.wait_until(lambda: len(received) == 3, what="the callback that was added after the loss")
     released = take(group["b"], "other")
     released.on_lost(received.append)
     released.release()
@@ -427,7 +427,7 @@ def test_acquire_returns_none_after_a_pause_beyond_its_deadline(group: Group, mo
     node = group.followers()[0]
     pause_after_next_answer(monkeypatch, group, node.name)
     assert node.lock("lock").acquire(timeout=3.0) is None
-    group.wait_until(lambda: idle(node), what="nothing left of it")
+    group.wait_until(lambda: idle(node), what="the cleanup of the timed-out request")
 
 
 def test_acquire_retries_after_a_pause_that_ended_the_session(group: Group, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -124,12 +124,12 @@ def test_a_leadership_that_expired_briefly_stays_lost(group: Group) -> None:
     group.run(2.0)
     own = replica_of(victim).own
     number = own._number
-    group.wait_until(lambda: own._number > number, what="a renewal that is on its way")
+    group.wait_until(lambda: own._number > number, what="a renewal in flight")
     group.pause(victim)
     group.wait_until(lambda: not election.is_leader, 60)
     group.run(0.2)
     group.resume(victim)
-    group.wait_until(lambda: revoked, 10, "word that the term is over")
+    group.wait_until(lambda: revoked, 10, "the notification that the term has ended")
     assert revoked == ["suspended"]
     group.wait_until(lambda: election.is_leader, 60, "the next term")
 

@@ -92,7 +92,7 @@ def overlaps(seed):
                 with suppress(coord.LeadershipLost, coord.OutcomeUnknown):
                     hold.renew(rng.choice((None, *TTLS)))
         group.delay, group.loss, before = 0.001, 0, len(holds)
-        group.wait_until(lambda: len(holds) >= before + 3, 120, "the lock goes on passing")
+        group.wait_until(lambda: len(holds) >= before + 3, 120, "three more grants")
     return list(found.values())
 
 
@@ -118,7 +118,7 @@ def early_ends(seed):
                     config.renew(key, second, timeout=1)
                     ends[key] = end
         group.delay, group.loss = 0.001, 0
-        group.wait_until(lambda: not any(node.config for node in group.running), 120, "all keys are gone")
+        group.wait_until(lambda: not any(node.config for node in group.running), 120, "all keys to expire")
     return list(found.values())
 
 

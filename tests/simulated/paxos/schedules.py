@@ -157,5 +157,8 @@ def three_phase(seed):
             f"{id} ended as {outcomes}, reported {reported.get(id)}",
         )
         seen[outcomes.pop().decode()] += 1
-    require(not any(member.paxos.commits.records for member in cluster.members.values()), "records are left")
+    require(
+        not any(member.paxos.commits.records for member in cluster.members.values()),
+        "transaction records are left over",
+    )
     return seen

@@ -180,7 +180,7 @@ def test_a_session_ends_immediately_after_a_long_pause(group: Group) -> None:
     assert not hold.held()
     assert victim.session.state == SUSPENDED
     group.resume(victim)
-    group.wait_until(hold.lost.is_set, 20, "word of the loss")
+    group.wait_until(hold.lost.is_set, 20, "the loss to be reported")
 
 
 # ---------------------------------------------------------------------------------------------------------------------

@@ -18,12 +18,12 @@ from simulated.simulation.shrink import shrink
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python tests simulation", description=__doc__)
-    parser.add_argument("--seed", type=int, help="the seed, or the first of several; a new one if not given")
-    parser.add_argument("--count", type=int, default=0, help="how many seeds from there on")
+    parser.add_argument("--seed", type=int, help="the seed, or the first of several; default: a random seed")
+    parser.add_argument("--count", type=int, default=0, help="how many consecutive seeds to run")
     parser.add_argument("--trace", action="store_true", help="print every event of one seed")
     parser.add_argument("--shrink", action="store_true", help="shrink the failing case of one seed")
-    parser.add_argument("--set", action="append", default=[], metavar="KNOB=VALUE", help="one seed: override a knob")
-    parser.add_argument("--only", metavar="KIND:NUMBER,...", help="one seed: inject only these faults")
+    parser.add_argument("--set", action="append", default=[], metavar="KNOB=VALUE", help="override a knob of one seed")
+    parser.add_argument("--only", metavar="KIND:NUMBER,...", help="inject only these faults in one seed")
     parser.add_argument("--keep-going", action="store_true", help="do not stop at the first failure")
     parser.add_argument("--jobs", type=int, default=1, help="processes")
     parser.add_argument("--ledger", action="store_true", help="record a successful run in LEDGER.md")
@@ -57,7 +57,7 @@ def many(options: argparse.Namespace) -> int:
             break
     print(totals.describe())
     for name in totals.never_met():
-        print(f"  never met: {name}")
+        print(f"  probe never reached: {name}")
     if totals.failures:
         print(f"{len(totals.failures)} of {totals.seeds} seeds failed: {[failure.seed for failure in totals.failures]}")
     elif options.ledger:

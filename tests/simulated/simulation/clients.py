@@ -443,7 +443,7 @@ class WatchedChanges:
             self._next += 1
         expected = changes[self._next] if self._next < len(changes) else None
         if expected is None or (expected.kind, expected.key, expected.record, expected.revision) != change[:4]:
-            truth.fail(f"W1: after {after} a watch tells {change}; the next change was {expected}")
+            truth.fail(f"W1: after {after} a watch delivers {change}; the next change was {expected}")
         self._next += 1
 
     def _is_true(self, change: KeyChange) -> None:
@@ -452,11 +452,11 @@ class WatchedChanges:
         if change.kind == PUT:
             known = [made for made in truth.changes if made.revision == change.revision and made.key == change.key]
             if not known or known[0].record != change.record:
-                truth.fail(f"W1: a watch tells {change}, which never was")
+                truth.fail(f"W1: a watch delivers {change}, which was never committed")
 
     def check_end(self) -> None:
         """Check that the delivered events add up to the final state."""
         rows = self._sim.truth.machine.store.view()[1]
         expected = {key: (row[0], row[1]) for key, row in rows.items() if key.startswith("k")}
         if self._map != expected:
-            self._sim.truth.fail(f"W1: at the end a watch adds up to {self._map}, and there is {expected}")
+            self._sim.truth.fail(f"W1: a watch's events add up to {self._map}, but the final state is {expected}")

@@ -141,8 +141,8 @@ class Asked:
 
     def _was_told(self, request: LockRequest) -> None:
         leases = self._leases
-        leases.require(not self.outcome, f"L6: is told of {self} a second time", self)
-        leases.require(self.ended != GIVEN_UP, f"L6: is told of {self}, which was given up", self)
+        leases.require(not self.outcome, f"L6: is notified twice of the outcome of {self}", self)
+        leases.require(self.ended != GIVEN_UP, f"L6: is notified of the outcome of the abandoned request {self}", self)
         self.outcome = request.outcome
         if self.outcome == GRANTED:
             leases.granted(self)
@@ -150,14 +150,18 @@ class Asked:
 
     def _was_lost(self, request: LockRequest, reason: str) -> None:
         leases = self._leases
-        leases.require(self.outcome == GRANTED, f"L6: loses {self}, which it was never told it has", self)
+        leases.require(self.outcome == GRANTED, f"L6: loses {self}, whose grant was never reported", self)
         leases.require(self.ended != LOST, f"L6: loses {self} a second time", self)
         leases.require(not self._leaves, f"L6: loses {self}, which is being released or was given up", self)
         lease = request.lease
         if reason == REVOKED:
-            leases.require((request.session, request.id) in leases.revoked, f"L9: {self} was never revoked", self)
+            leases.require(
+                (request.session, request.id) in leases.revoked,
+                f"L9: {self} is reported as revoked, but never was",
+                self,
+            )
         elif lease is not None and not lease.ended:
-            leases.require(not leases.holds(self), f"L6: loses {self}, and still has it", self)
+            leases.require(not leases.holds(self), f"L6: reports the loss of {self}, but still holds it", self)
         if not self.ended:
             self._end(LOST)
             self._lost(self, reason)
@@ -228,7 +232,8 @@ class Leases:
             if lease.session == session and lease.is_valid(process.local()) and not self._has_successor(process):
                 self._truth.require(
                     False,
-                    f"S4: its session is {how}, and its lease stands for {lease.remaining(process.local()):.3f} more",
+                    f"S4: its session is {how}, but its lease is valid for another "
+                    f"{lease.remaining(process.local()):.3f} s",
                     process,
                 )
 
@@ -240,7 +245,7 @@ class Leases:
             if by_session and self._has_successor(asked.process):
                 continue
             if (asked.request.session, asked.request.id) == (session, request):
-                self.require(not asked.believes(), f"L3: believes that it has {asked}, which is gone", asked)
+                self.require(not asked.believes(), f"L3: still considers {asked} held, but the hold has ended", asked)
 
     def check_promises(self, session: int, request: int, *, by_clock: bool) -> None:
         """L9: a hold outlasts every `check` that its caller passed. `S4` covers a hold that ends with its session."""
@@ -257,8 +262,12 @@ class Leases:
         """Check that `asked` really holds the lock that it was granted, as do all others that rely on the same lock."""
         request, lease = asked.request, asked.request.lease
         self._truth.note("lock granted")
-        self.require(lease is not None and lease.session == request.session, f"L3: {asked} has another's lease", asked)
-        self.require(asked.believes(), f"L3: is told it has {asked}, and its lease does not stand", asked)
+        self.require(
+            lease is not None and lease.session == request.session,
+            f"L3: {asked} has no lease of its own session",
+            asked,
+        )
+        self.require(asked.believes(), f"L3: is granted {asked}, but its lease is not valid", asked)
         self._is_true(asked)
         self.believers[asked] = None
         for other in self.believers:
@@ -282,13 +291,15 @@ class Leases:
             over = not truth.machine.has_session(request.session)
             # The leader that ended the session, and so its clock, is unknown here. `session_ended` has checked that.
             even = self._even and not self._sim.jumped_at and not self._has_successor(asked.process)
-            self.require(over and not even, f"L3: believes that it has {asked}; nobody else knows of it", asked)
+            self.require(
+                over and not even, f"L3: considers {asked} held, but the committed state has no such hold", asked
+            )
             return
         # The log is ahead of the caller while the reply to its downgrade is in flight.
         newer = hold.shared and not request.shared and hold.token > request.token
         self.require(
             hold.name == request.name and hold.slot == request.slot and (hold.token == request.token or newer),
-            f"L3: believes that it has {asked}; it has {hold}",
+            f"L3: considers {asked} held, but the committed hold is {hold}",
             asked,
         )
 
@@ -300,10 +311,12 @@ class Leases:
         if reply[0] == replies.NOT_HELD and (session, asked.request.id) in self.revoked:
             return  # the acknowledgement of the revocation may still be in flight
         hold = self._truth.machine.locks.hold(session, asked.request.id)
-        self.require(hold is None, f"L5: is told that {asked} is released: {reply}; and it has {hold}", asked)
+        self.require(hold is None, f"L5: the release of {asked} returns {reply}, but {hold} remains", asked)
         if reply[0] == replies.NOT_HELD:
             self.require(
-                not self._truth.machine.has_session(session), f"L5: releases {asked}, and is told it has not", asked
+                not self._truth.machine.has_session(session),
+                f"L5: the release of {asked} returns NOT_HELD, but its session is open",
+                asked,
             )
 
     # -----------------------------------------------------------------------------------------------------------------
@@ -326,20 +339,22 @@ class Leases:
         before, told = known
         if before is not lease:
             # Only a session that its owner gave up may come back, and then without its holds.
-            truth.require(told == EXPIRED, f"S5: another session begins; the last was told to be {told}", process)
+            truth.require(
+                told == EXPIRED, f"S5: a new session starts, but the previous one was last reported as {told}", process
+            )
             truth.require(
                 before.session != lease.session or before.ended == LAPSED,
-                "S5: a session that is over is back",
+                "S5: a session that has ended is valid again",
                 process,
             )
             return
-        truth.require(state in _AFTER[told], f"S5: its session is told to be {state} after {told}", process)
+        truth.require(state in _AFTER[told], f"S5: its session is reported as {state} after {told}", process)
         if (told, state) == (VALID, SUSPENDED):
             options = process.replica.options
             late = process.local() - process.due_local
             truth.require(
                 late > options.lease - options.jeopardy - _ROUNDING,
-                f"S5: its session is SUSPENDED without having been in JEOPARDY; it woke {late:.3f} late",
+                f"S5: its session is SUSPENDED without having been in JEOPARDY; it woke {late:.3f} s late",
                 process,
             )
             truth.note("session suspended at once")
@@ -351,7 +366,9 @@ class Leases:
         """
         replica = process.replica
         for name, hold in replica.requests.cache.holds.items():
-            self._truth.require(replica.now < hold.used_at + 2 * IDLE_SECONDS, f"L8: {name} stays cached", process)
+            self._truth.require(
+                replica.now < hold.used_at + 2 * IDLE_SECONDS, f"L8: the idle lock {name} stays cached", process
+            )
         for asked in self.believers if self.revoked else ():
             if asked.process is process and replica.machine.locks.is_revoked(asked.request.session, asked.request.id):
                 self.require(not asked.believes(), f"L9: still uses {asked} after applying its revocation", asked)
@@ -368,7 +385,7 @@ class Leases:
             return
         even = self._even and not self._sim.jumped_at and not self._has_successor(process)
         if even and not self._truth.machine.has_session(lease.session):
-            self._truth.require(False, "S4: the lease of a session that is over stands", process)
+            self._truth.require(False, "S4: its lease is still valid after its session has ended", process)
         for asked in self.believers:
             if asked.process is process:
                 self._is_true(asked)
@@ -385,7 +402,7 @@ class Leases:
 
     def left_behind(self, process: SimProcess) -> list[str]:
         count = len(process.replica.requests)
-        return [f"{process.name} has {count} requests for locks that are not over"] if count else []
+        return [f"{process.name} has {count} unfinished lock requests"] if count else []
 
     def check_end(self) -> None:
         for asked in self.believers:

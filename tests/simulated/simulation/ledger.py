@@ -42,7 +42,7 @@ def rows() -> list[list[str]]:
 def add_row(first: int, totals: Totals) -> None:
     changed = subprocess.run(["git", "status", "--porcelain"], cwd=ROOT, capture_output=True, text=True, check=True)
     if changed.stdout.strip():
-        raise SystemExit("the checkout has changes, so no commit says what was run; the ledger is as it was")
+        raise SystemExit("the ledger was not updated, because the checkout has uncommitted changes")
     commit = subprocess.run(
         ["git", "rev-parse", "--short=10", "HEAD"], cwd=ROOT, capture_output=True, text=True, check=True
     ).stdout.strip()

@@ -83,7 +83,9 @@ class LockClients:
         return 2 * sum(len(client.wishes) for client in self._clients)
 
     def unfinished(self) -> list[str]:
-        return [f"somebody has still to do with {client.asked}" for client in self._clients if client.asked is not None]
+        return [
+            f"a client has not finished with {client.asked}" for client in self._clients if client.asked is not None
+        ]
 
 
 class LockClient:

@@ -137,7 +137,7 @@ class LockRules:
         else:
             self._locks.pop(name, None)
             if locks.permits(name):
-                self._fail(f"L5: nobody holds {name}, waits for it or keeps it closed, and it is there", index)
+                self._fail(f"L5: {name} still exists without a holder, a waiter or a lock-delay", index)
 
     def _revoked(self, lock: Shadow, holder: int, token: int, delivered: bool) -> None:
         machine = self._truth.machine
@@ -175,11 +175,11 @@ class LockRules:
         truth, id, key = self._truth, (hold.session, hold.request), (hold.name, hold.slot)
         machine = truth.machine
         if not machine.has_session(hold.session):
-            self._fail(f"L5: {hold} is granted to a session that is over", index)
+            self._fail(f"L5: {hold} is granted to a session that has ended", index)
         if id in self._granted:
             self._fail(f"L5: {hold} is granted a second time", index)
         if id in self._cancelled:
-            self._fail(f"L5: {hold} is granted, and was cancelled", index)
+            self._fail(f"L5: {hold} is granted although it was cancelled", index)
         self._granted.add(id)
         newest = self._tokens.get(key, 0)
         joined = [
@@ -188,7 +188,7 @@ class LockRules:
         if joined and hold.token == after.holds[joined[0]].token and hold.token == newest:
             truth.note("lock shared")
         elif hold.token != machine.epoch * 2**39 + index or hold.token <= newest:
-            self._fail(f"L2: {hold} has that token, {newest} was the newest, the epoch is {machine.epoch}", index)
+            self._fail(f"L2: wrong token in {hold}; the newest was {newest}, and the epoch is {machine.epoch}", index)
         self._tokens[key] = max(newest, hold.token)
         free = all(other.slot != hold.slot for other in before.holds.values())
         self._not_too_early(after, hold, index, command, free)
@@ -245,7 +245,7 @@ class LockRules:
         sessions = self._truth.machine.sessions
         for session, request in [*lock.holds, *(waiter[0] for waiter in lock.queue)]:
             if session not in sessions:
-                self._fail(f"L5: {name} is held or waited for in session {session:x}, which is over", index)
+                self._fail(f"L5: {name} is held or waited for in session {session:x}, which has ended", index)
             if (session, request) in self._cancelled:
                 self._fail(f"L5: {name} is held or waited for by ({session:x}, {request}), which is cancelled", index)
 
@@ -287,7 +287,9 @@ class LockRules:
                 order.insert(0, first)
         granted = [waiter for waiter in order if waiter[0] in after.holds]
         if order[: len(granted)] != granted or order[len(granted) :] != after.queue:
-            self._fail(f"L5: the queue of {name} was to be {order}; granted {granted}, left {after.queue}", index)
+            self._fail(
+                f"L5: the queue of {name} should be served as {order}; granted {granted}, left {after.queue}", index
+            )
 
     def _wakes(self, name: str, lock: Shadow, index: int) -> None:
         """Check for lost wake-ups: the head of the queue cannot be granted now, or a scheduled tick will grant it."""
@@ -297,7 +299,9 @@ class LockRules:
         if due:
             wanted = machine.next_due()
             if wanted is None or wanted > min(due):
-                self._fail(f"L5: {name} opens at {min(due)}, and the next tick is wanted at {wanted}", index)
+                self._fail(
+                    f"L5: a lock-delay of {name} ends at {min(due)}, but the next tick is due at {wanted}", index
+                )
         for waiter in machine.locks.queue(name):
             if (waiter.session, waiter.request) in self._attempts:
                 self._truth.note("a non-blocking request waits for a recall")
@@ -314,7 +318,7 @@ class LockRules:
             if until <= now and not taken:
                 open_slots.append(slot)
         if open_slots:
-            self._fail(f"L5: {name}: slots {open_slots} are open, and {head} waits", index)
+            self._fail(f"L5: {name}: slots {open_slots} are free, but {head} still waits", index)
 
     def _close_slots(self, session: int, how: str, command: tuple[Any, ...]) -> None:
         """Start the lock-delays of a session's holds, unless it was closed gracefully or its process is known dead."""
@@ -348,14 +352,20 @@ class LockRules:
             hold = lock.holds.get((session, request)) if lock is not None else None
             stands = hold is not None and hold.token == token and (session, request) not in self._sim.leases.revoked
             if reply == _HOLD_GONE and stands and outcome[2][1] == name:
-                self._fail(f"L4: {hold} is said to be gone", index)
+                self._fail(f"L4: {hold} is still held, but a fenced write is rejected", index)
             if reply != _OK:
                 continue
             if not stands:
-                self._fail(f"L4: written under ({session:x}, {request}, {token}) of {name}, which is gone", index)
+                self._fail(
+                    f"L4: a fenced write succeeds under the lost hold ({session:x}, {request}, {token}) of {name}",
+                    index,
+                )
             if lock is not None and lock.permits == 1:
                 if token < self._fenced.get(name, 0):
-                    self._fail(f"L4: written under {token} of {name}, after {self._fenced[name]}", index)
+                    self._fail(
+                        f"L4: a fenced write succeeds with token {token} of {name}, after token {self._fenced[name]}",
+                        index,
+                    )
                 self._fenced[name] = token
                 self._truth.note("written under a lock")
 
@@ -363,6 +373,7 @@ class LockRules:
         """Describe the remaining locks. A lock must disappear once no client wants it."""
         locks = self._truth.machine.locks
         return [
-            f"{name} is held by {locks.holders(name)}, waited for by {locks.queue(name)}, closed {locks.delayed(name)}"
+            f"{name} is held by {locks.holders(name)}, waited for by {locks.queue(name)}, "
+            f"with lock-delays {locks.delayed(name)}"
             for name in locks.names()
         ]

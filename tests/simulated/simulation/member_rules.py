@@ -137,21 +137,21 @@ class MemberRules:
             self._belongs.add(process)
         elif process in self._belongs:
             stops = process.failure is not None or bool(core.halted) or core.role == LEADER
-            self._require(stops, f"C11: knows {membership}, and goes on", process)
+            self._require(stops, f"C11: keeps running although it was removed from {membership}", process)
 
     def _in_force(self, process: SimProcess) -> None:
         core = process.replica.core
         index, membership = self._configs.of(process)
         if index != core.history.latest_index or membership != core.membership:
-            told = f"its log's newest membership is {membership} of {index}"
-            self._require(False, f"C1: goes by {core.membership} of {core.history.latest_index}; {told}", process)
+            told = f"its log's newest membership is {membership} at index {index}"
+            self._require(False, f"C1: uses {core.membership} from index {core.history.latest_index}; {told}", process)
 
     def as_of_snapshot(self, process: SimProcess, meta: SnapshotMeta) -> None:
         """A snapshot carries the membership as of its own index (pitfall 25)."""
         known = self._configs.at(meta.index)
         self._require(
             known is not None and known[0] == meta.membership_index and same(known[1], meta.membership),
-            f"C2: snapshot {meta.index} says {meta.membership} of {meta.membership_index}; it was {known}",
+            f"C2: snapshot {meta.index} has {meta.membership} from index {meta.membership_index}; expected {known}",
             process,
         )
 
@@ -160,7 +160,7 @@ class MemberRules:
             self.as_of_snapshot(process, message.meta)
         elif type(message) is ChangeRequest:
             order = self._sim.operator.order_of(process, message.number)
-            self._require(order is not None, f"C3: asks for {message.change}, which nobody wanted", process)
+            self._require(order is not None, f"C3: requests {message.change}, which no operator ordered", process)
             assert order is not None
             self._sent.append((message.change, order))
 
@@ -172,21 +172,25 @@ class MemberRules:
         index, before = self._configs.before(process, batch.first)
         after = self._configs.read(batch)
         self._require(
-            index <= core.commit, f"R6: changes the members before the last change, {index}, commits", process
+            index <= core.commit, f"R6: changes the membership before the last change, {index}, commits", process
         )
         if core.log.term_at(batch.first - 1) == batch.term:
             committed_term = core.log.term_at(core.commit) or 0
             self._require(
-                committed_term >= batch.term, "R6: changes the members before its term has committed", process
+                committed_term >= batch.term, "R6: changes the membership before it has committed in its term", process
             )
         self._require(
             not can_miss_each_other(before, after),
-            f"C4: {before} and {after} could each decide without the other",
+            f"C4: disjoint quorums are possible in {before} and {after}",
             process,
         )
-        self._require(after.protocol >= before.protocol, f"C5: the protocol falls to {after.protocol}", process)
         self._require(
-            after.group_number == before.group_number or not before.group_number, "C5: another group's number", process
+            after.protocol >= before.protocol, f"C5: the protocol version decreases to {after.protocol}", process
+        )
+        self._require(
+            after.group_number == before.group_number or not before.group_number,
+            "C5: the group number changes",
+            process,
         )
         self._why(process, batch, index, before, after)
         for name, record in after.members.items():
@@ -200,7 +204,11 @@ class MemberRules:
             return
         orders = [order for change, order in self._sent if change.expected == index and _makes(before, change, after)]
         orders += self._sim.operator.given_at(process, lambda change: _makes(before, change, after))
-        self._require(bool(orders), f"C3: at {index} the members become {after}, and were {before}", process)
+        self._require(
+            bool(orders),
+            f"C3: unrequested change of the membership at index {index}, from {before} to {after}",
+            process,
+        )
         self._makes[batch.first, batch.term] = list(dict.fromkeys(orders))
         self._truth.note(f"change begun: {orders[0].kind}")
 
@@ -220,7 +228,8 @@ class MemberRules:
                 self._require(
                     self._sim.member_of(record.incarnation) == name
                     and placeholder(name, record) not in after.placeholders,
-                    f"C6: {name} is written down as {record.incarnation:016x}, which is somebody else",
+                    f"C6: {name} is recorded with incarnation {record.incarnation:016x}, "
+                    "which belongs to another or a replaced member",
                     process,
                 )
         return True
@@ -254,7 +263,7 @@ class MemberRules:
 
     def _may_vote_now(self, process: SimProcess, name: str, record: MemberRecord) -> None:
         """Check that a new voter's disk is known, and has the entries that the leader had recently (pitfall 27)."""
-        self._require(record.incarnation != 0, f"C7: {name} is to vote, and nobody knows which disk it is", process)
+        self._require(record.incarnation != 0, f"C7: {name} is promoted, but its incarnation is unknown", process)
         core, settings = process.replica.core, process.replica.core.settings
         lengths = self._lengths.get(process.name, (0, deque[tuple[float, int]]()))[1]
         long_ago = process.local() - 2 * settings.election_timeout[0] - 3 * settings.heartbeat
@@ -265,7 +274,7 @@ class MemberRules:
             return
         self._require(
             self._sim.holds(record.incarnation, needed, term),
-            f"C7: {name} is to vote, and has not even {needed} on its disk; the log ends at {core.log.last_index}",
+            f"C7: {name} is promoted, but its disk lacks entry {needed}; the log ends at {core.log.last_index}",
             process,
         )
 
@@ -278,7 +287,7 @@ class MemberRules:
             return
         free = [order for order in orders if not order.made_at and not order.refused]
         if not free:
-            self._truth.fail(f"C8: {orders[0]} is carried out at {batch.first}: {orders[0].fate()}")
+            self._truth.fail(f"C8: {orders[0]} is carried out at {batch.first}, but {orders[0].fate()}")
         order = free[0]
         order.made_at, order.others = batch.first, free[1:]
         self._truth.note(f"change made: {order.kind}")

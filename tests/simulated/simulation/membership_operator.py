@@ -299,7 +299,7 @@ class Operator:
         sim = self._sim
         committed = sim.truth.configs.committed
         if not any(self._is_so(order, membership) for index, membership in committed if index >= order.since):
-            sim.truth.fail(f"C9: {order} is said to be done; the members are {committed[-1:]}")
+            sim.truth.fail(f"C9: {order} is reported as done, but the members are {committed[-1:]}")
         sim.truth.note("order done")
 
     def _is_so(self, order: Order, membership: Membership) -> bool:
@@ -384,7 +384,7 @@ class Operator:
         records = [membership.members.get(process.member) for _, membership in sim.truth.configs.committed]
         named = [record is not None and record.incarnation == incarnation for record in records]
         gone = True in named and False in named[named.index(True) :]
-        sim.truth.require(gone, f"C10: says that it was removed: {process.replica.core.removed}", process)
+        sim.truth.require(gone, f"C10: wrongly reports that it was removed: {process.replica.core.removed}", process)
         sim.truth.note("stopped, being removed")
         sim.stay_dead.add(process.name)
         restless = sim.knobs.change_every < NEVER and not sim.calm
@@ -575,19 +575,19 @@ class Operator:
         membership = newest[1]
         need = self._need()
         if need is not None:
-            missing.append(f"somebody must {need[0]} {need[1]}")
+            missing.append(f"the operator must still {need[0]} {need[1]}")
         if membership.outgoing:
-            missing.append(f"the members change from {membership.outgoing}")
+            missing.append(f"the membership is still changing from {membership.outgoing}")
         for name, record in membership.members.items():
             place = sim.place_of(record.incarnation) if record.incarnation else sim.current_places.get(name)
             if place is None or place in sim.stay_dead or sim.atlas.harm(place):
                 continue
             if sim.live_process(place) is None:
-                missing.append(f"{name} does not run")
+                missing.append(f"{name} is not running")
             if not record.incarnation:
-                missing.append(f"{name} was never heard")
+                missing.append(f"the incarnation of {name} is still unknown")
             if record.promote:
-                missing.append(f"{name} is to vote")
+                missing.append(f"{name} still awaits its promotion")
         return missing
 
 

@@ -35,12 +35,12 @@ MISSED, BROKEN = "missed", "unexpected exception"
 LIVENESS, LINEARIZABILITY, SCENARIO, INVARIANT = "liveness", "linearizability", "scenario", "stated invariant"
 #: Checkers whose messages have no code such as "R2:", by a phrase of the message.
 _BY_WORDS = {
-    "what its disk had kept": "recovery",
-    "calls its disk damaged": "recovery",
+    "lost durable data": "recovery",
+    "reports damage on an intact disk": "recovery",
     "cannot start": "recovery",
     "has stopped itself": "self-check",
-    "told that it never would": "fate",
-    "first in, first out": "fate",
+    "it was reported as withdrawn": "fate",
+    "FIFO order violated": "fate",
 }
 _CODE = re.compile(r"\b[A-Z]\d\b(?=:)")
 #: Any other checker.

@@ -41,7 +41,9 @@ class Order:
         return f"the order to {self.kind} {self.name!r}, given at {self.process.name}"
 
     def fate(self) -> str:
-        return f"it was told {self.refused!r}" if self.refused else f"it was carried out at {self.made_at} already"
+        return (
+            f"it was refused with {self.refused!r}" if self.refused else f"it was already carried out at {self.made_at}"
+        )
 
     def change(self) -> MemberChange:
         return MemberChange(self.kind, self.name, self.expected, self.address, self.learner, self.force)

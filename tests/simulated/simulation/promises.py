@@ -64,40 +64,42 @@ class Promises:
         elif kind is LeaderPersisted:
             self._truth.require(
                 message.index <= max(view.last, snapshot_of(process)),
-                f"P2: announces {message.index}, its disk ends at {view.last}",
+                f"P2: announces {message.index} as durable, but its disk ends at {view.last}",
                 process,
             )
             self._truth.require(
                 process.replica.reads_until <= process.replica.now,
-                "P4: lets a follower commit while it reads by its lease",
+                "P4: lets a follower commit while it serves lease reads",
                 process,
             )
         elif kind is ReadResponse and message.index:
             self._truth.require(
                 message.index <= self._truth.committed,
-                "P4: answers a read with what is not committed",
+                "P4: answers a read with an uncommitted index",
                 process,
             )
         elif (kind is Append or kind is Heartbeat) and message.commit > process.replica.machine.applied_index:
             self._truth.require(
                 process.replica.reads_until <= process.replica.now,
-                "P4: tells of a commit while reads by its lease do not see it",
+                "P4: announces a commit that its lease reads do not see yet",
                 process,
             )
         if isinstance(message, _LEADERS_WORDS):
             leader = self._truth.leaders.get(message.term)
-            self._truth.require(leader == own, f"{kind.__name__} of term {message.term}, which another leads", process)
+            self._truth.require(
+                leader == own, f"sends {kind.__name__} in term {message.term}, in which it is not the leader", process
+            )
         # A pre-vote carries a future term.
         if kind in _HARMLESS or getattr(message, "pre", False):
             return
         self._truth.require(
             message.term <= view.hard_state.term,
-            f"P3: says term {message.term}, its disk knows {view.hard_state.term}",
+            f"P3: sends term {message.term}, but its disk has term {view.hard_state.term}",
             process,
         )
         self._truth.require(
             message.term >= self._told.get(own, 0) or bool(self._sim.atlas.harm(process.name)),
-            f"P3: says term {message.term}, and said {self._told.get(own)} before",
+            f"P3: sends term {message.term} after it has sent term {self._told.get(own)}",
             process,
         )
         self._told[own] = message.term
@@ -127,7 +129,7 @@ class Promises:
         kept = self._sim.disks[process.name].view.hard_state
         truth.require(
             kept.term > message.term or (kept.term == message.term and kept.vote.partition(" ")[0] == candidate),
-            f"P1: votes for {candidate} in term {message.term}, its disk says {kept}",
+            f"P1: votes for {candidate} in term {message.term}, but its disk has {kept}",
             process,
         )
 
@@ -136,7 +138,7 @@ class Promises:
         membership = truth.configs.of(process)[1]
         truth.require(
             truth.configs.may_lead(process),
-            f"stands in term {message.term}, and may not even vote in {membership}",
+            f"campaigns in term {message.term}, but is not a voter in {membership}",
             process,
         )
         log, expect = process.replica.core.log, self._sim.knobs.expect
@@ -144,14 +146,14 @@ class Promises:
             count = len(self._would_vote.get((message.term, process.member), set()) | {own})
             truth.require(
                 count >= min(expect, len(self._sim.initial_members)),
-                f"founds a group that only {count} wanted (pitfall 50)",
+                f"bootstraps a group with only {count} pre-votes (pitfall 50)",
                 process,
             )
         if not message.transfer:
             willing = self._would_vote.get((message.term, process.member), set()) | {own}
             truth.require(
                 truth.configs.is_quorum(membership, willing),
-                f"stands in term {message.term}, only {sorted(willing)} said they would vote for it",
+                f"campaigns in term {message.term} with pre-votes from only {sorted(willing)}",
                 process,
             )
 
@@ -162,7 +164,7 @@ class Promises:
         in_snapshot = index <= snapshot_of(process)
         truth.require(
             on_disk is not None or index < view.base or in_snapshot,
-            f"P2: acknowledges {index}, its disk ends at {view.last}",
+            f"P2: acknowledges {index}, but its disk ends at {view.last}",
             process,
         )
         leader = self._sim.leader_of(term)
@@ -170,12 +172,12 @@ class Promises:
             return
         log, to = leader.replica.core.log, leader.name
         truth.require(
-            index <= log.last_index, f"P2: acknowledges {index}, {to}'s log ends at {log.last_index}", process
+            index <= log.last_index, f"P2: acknowledges {index}, but {to}'s log ends at {log.last_index}", process
         )
         theirs = log.term_at(index)
         truth.require(
             on_disk is None or theirs is None or on_disk == theirs or in_snapshot,
-            f"P2: acknowledges {index}, has it in term {on_disk}, {to} in term {theirs}",
+            f"P2: acknowledges {index}, whose term is {on_disk} on its disk but {theirs} at {to}",
             process,
         )
 
@@ -187,7 +189,7 @@ class Promises:
         theirs, ours = leader.replica.core.log.term_at(index), process.replica.core.log.term_at(index)
         self._truth.require(
             None in (theirs, ours) or theirs == ours,
-            f"says it agrees with {leader.name} up to {index}, and does not",
+            f"wrongly reports that its log matches {leader.name}'s up to {index}",
             process,
         )
 

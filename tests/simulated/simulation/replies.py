@@ -58,7 +58,7 @@ class Replies:
             return
         session, sequence, reply = expected
         if (session, sequence) in self.withdrawn and reply[0] != _SESSION_ENDED:
-            self._truth.fail(f"{command} happened at {index}; its caller was told that it never would")
+            self._truth.fail(f"{command} happened at {index}; it was reported as withdrawn")
         newest = self._newest.get(session, 0)
         if reply[0] not in (_SESSION_ENDED, _STALE) and sequence > newest:
             self._newest[session] = sequence
@@ -66,7 +66,7 @@ class Replies:
             if (session, sequence) in self.doubtful:
                 self._truth.note("given up, and done late")
                 return
-            self._truth.fail(f"first in, first out: {command} is first done at {index}, after number {newest}")
+            self._truth.fail(f"FIFO order violated: {command} is first applied at {index}, after number {newest}")
 
     def _first(self, session: int, sequence: int) -> bool:
         """Return whether the command has been applied only once so far."""
@@ -80,11 +80,14 @@ class Replies:
         numbering = process.replica.numbering
         session = numbering.session
         if reply[0] == _STALE and sequence in numbering._open:
-            self._truth.fail(f"S2: {process.name} is told that it took the answer to {sequence}, and waits for it")
+            self._truth.fail(
+                f"S2: {process.name} gets a STALE reply for command {sequence}, but still waits for its result"
+            )
         known = self._truth.replies.get((session, sequence), [])
         if reply not in known:
             self._truth.fail(
-                f"S2: {process.name} finds {reply} for number {sequence} of session {session:x}; it was {known}"
+                f"S2: {process.name} finds {reply} for number {sequence} of session {session:x}; "
+                f"the committed replies are {known}"
             )
 
     def check_end(self) -> None:

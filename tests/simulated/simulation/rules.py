@@ -104,10 +104,14 @@ class Rules:
 
     def started(self, process: SimProcess) -> None:
         core = process.replica.core
-        self._require(core.role not in (LEADER, CANDIDATE), "leads or stands from the start (pitfall 6)", process)
+        self._require(
+            core.role not in (LEADER, CANDIDATE), "is leader or candidate right after its start (pitfall 6)", process
+        )
         if not self._sim.atlas.harm(process.name):
             self._require(
-                core.commit <= self._truth.committed, "starts with more committed than ever was (pitfall 43)", process
+                core.commit <= self._truth.committed,
+                "starts with a commit index above every committed entry (pitfall 43)",
+                process,
             )
             self._agrees(process, core.commit)
             self._same_state(process)
@@ -122,7 +126,7 @@ class Rules:
     def _same_state(self, process: SimProcess) -> None:
         machine = process.replica.machine
         known = self._truth.hashes.get(machine.applied_index)
-        self._require(known == machine.state_hash, f"I7: another state at {machine.applied_index}", process)
+        self._require(known == machine.state_hash, f"I7: its state diverged at index {machine.applied_index}", process)
 
     # -----------------------------------------------------------------------------------------------------------------
     # Steps.
@@ -159,7 +163,7 @@ class Rules:
             assert isinstance(message, VoteRequest)
             self._require(
                 (message.last_term, message.last_index) >= (last_term, last_index),
-                f"votes for {sender}, whose log ends at {message.last_index}/{message.last_term}",
+                f"votes for {sender}, whose log is older and ends at {message.last_index}/{message.last_term}",
                 process,
             )
             if not message.transfer:
@@ -170,7 +174,7 @@ class Rules:
         elif message.term < term and kind is not VoteRequest:
             self._require(
                 (core.log.last_index, core.term, _opinion(core, sender)) == (last_index, term, opinion),
-                f"R4: {kind.__name__} of term {message.term} from {sender} changes it",
+                f"R4: a stale {kind.__name__} of term {message.term} from {sender} changes its state",
                 process,
             )
         elif core.vote == process.member and vote != process.member and kind is not TimeoutNow:
@@ -185,7 +189,11 @@ class Rules:
         settings = process.replica.core.settings
         if settings.lease_reads:
             silence = process.local() - self._followed[process.name]
-            self._require(silence >= settings.election_timeout[0], f"votes {silence:.3f} after it followed", process)
+            self._require(
+                silence >= settings.election_timeout[0],
+                f"votes only {silence:.3f} s after it last followed a leader",
+                process,
+            )
 
     def _took(self, process: SimProcess, sender: str, message: Propose, last_index: int) -> None:
         """Check that a leader appends a member's proposals in order, with no gap or duplicate in a known stream."""
@@ -199,7 +207,7 @@ class Rules:
         expected = [entry[4:] for entry in message.entries[taken - message.number :]] if message.number <= taken else []
         self._require(
             appended == expected[:count],
-            f"took other entries of {sender}'s stream {message.stream:x} than those from {taken} on",
+            f"appended the wrong proposals of {sender}'s stream {message.stream:x}; expected those from {taken} on",
             process,
         )
         streams[message.stream] = taken + count
@@ -220,9 +228,7 @@ class Rules:
             self._on_read_ok(process, command)
         elif kind is Apply:
             assert isinstance(command, Apply)
-            self._require(
-                command.batches[-1].last <= self._truth.committed, "I5: applies what is not committed", process
-            )
+            self._require(command.batches[-1].last <= self._truth.committed, "I5: applies uncommitted entries", process)
 
     def _on_persist(self, process: SimProcess, persist: Persist) -> None:
         core, log = process.replica.core, process.replica.core.log
@@ -230,12 +236,12 @@ class Rules:
         if persist.reset is not None:
             self._require(
                 view.term_at(persist.reset.index) != persist.reset.term or view.last <= persist.reset.index,
-                f"drops what its log holds beyond snapshot {persist.reset.index}",
+                f"drops matching log entries after snapshot {persist.reset.index}",
                 process,
             )
         if persist.truncate_from is not None:
             self._truth.note("truncated")
-            self._require(core.role != LEADER, "I2: a leader takes back what it appended", process)
+            self._require(core.role != LEADER, "I2: a leader truncates its own log", process)
             index = persist.truncate_from
             held = view.term_at(index)
             # A member that was paused may still follow a deposed leader, while the others have committed this entry.
@@ -243,7 +249,7 @@ class Rules:
             if held is not None and index <= self._truth.golden_before(obeyed):
                 self._require(
                     held != self._truth.golden_at(index).term or index <= view.base,
-                    f"R4: takes back entry {index} of term {held}, which is committed",
+                    f"R4: truncates entry {index} of term {held}, which is committed",
                     process,
                 )
         for batch in persist.batches:
@@ -251,12 +257,14 @@ class Rules:
             known = self._appended.setdefault((batch.first, batch.term), (batch.data, before))
             self._require(
                 known[0] == batch.data and (before is None or known[1] is None or before == known[1]),
-                f"I3: two different batches are {batch!r}, or what stands before them differs",
+                f"I3: another batch with the index and term of {batch!r} has different data or a different predecessor",
                 process,
             )
             if batch.first - 1 > log.base:
                 earlier = log.batch_at(batch.first - 1)
-                self._require(earlier.time <= batch.time, f"time falls from {earlier!r} to {batch!r}", process)
+                self._require(
+                    earlier.time <= batch.time, f"the log's timestamp decreases from {earlier!r} to {batch!r}", process
+                )
             if core.role == LEADER and batch.term == core.term:
                 self._leader_appends(process, batch)
 
@@ -281,7 +289,8 @@ class Rules:
         silent, leads, ttl = now - renewed, now - self._leads_since[process.name], session.ttl / _NANOSECONDS
         self._require(
             min(silent, leads) >= ttl,
-            f"S1: ends the session of {session.owner}, renewed {silent:.3f} ago, leading for {leads:.3f}, ttl {ttl:g}",
+            f"S1: ends the session of {session.owner} too early: renewed {silent:.3f} s ago, "
+            f"leader for {leads:.3f} s, TTL {ttl:g} s",
             process,
         )
         self._ending.add((process.replica.core.term, session.id))
@@ -296,7 +305,7 @@ class Rules:
         core, session = process.replica.core, message.session
         local, heard = self._renewals[process.name, session, message.number]
         self._acknowledged(process, session, heard)
-        self._require(core.role == LEADER, f"S6: renews session {session:x}, and does not lead", process)
+        self._require(core.role == LEADER, f"S6: renews session {session:x} although it is not the leader", process)
         self._renewed[process.name, session] = max(local, self._renewed.get((process.name, session), local))
 
     def lease_confirmed(self, process: SimProcess, session: int, sent: float) -> None:
@@ -311,7 +320,7 @@ class Rules:
         )
         self._require(
             (core.term, session) not in self._ending,
-            f"S6: renews session {session:x}, whose end it has proposed",
+            f"S6: renews session {session:x}, whose expiry it has proposed",
             process,
         )
         if core.settings.lease_reads:
@@ -319,7 +328,7 @@ class Rules:
             since = min(since, self._sim.timeline.now - core.settings.election_timeout[0] / max(self._sim.knobs.rates))
         self._require(
             self._was_followed(core.term, since),
-            f"S6: renews session {session:x}, and no majority has followed it since it was asked",
+            f"S6: renews session {session:x}, but no majority has confirmed its leadership since the request",
             process,
         )
 
@@ -347,13 +356,13 @@ class Rules:
         if (core.term, core.vote, core.role, core.commit) == (seen.term, seen.vote, seen.role, seen.commit):
             return
         if core.term != seen.term:
-            self._require(core.term > seen.term, f"I6: term falls from {seen.term}", process)
+            self._require(core.term > seen.term, f"I6: the term decreases from {seen.term}", process)
         elif core.vote != seen.vote:
             self._require(not seen.vote, f"pitfall 3: vote {seen.vote!r} becomes {core.vote!r} in its term", process)
         if core.role == LEADER and (seen.role != LEADER or core.term != seen.term):
             self._elected(process)
         if core.commit != seen.commit:
-            self._require(core.commit > seen.commit, f"I6: commit falls from {seen.commit}", process)
+            self._require(core.commit > seen.commit, f"I6: the commit index decreases from {seen.commit}", process)
             self._committed(process)
         self._seen[process.name] = Seen(core, self._configs.of(process)[0])
 
@@ -362,11 +371,12 @@ class Rules:
         self.after_input(process)
         self.members.after_iteration(process)
         seen, machine = self._seen[process.name], process.replica.machine
-        self._require(core.applied >= seen.applied, f"I6: applied falls from {seen.applied}", process)
+        self._require(core.applied >= seen.applied, f"I6: the applied index decreases from {seen.applied}", process)
         order = core.applied, core.handed, core.commit, log.last_index
         self._require(
             list(order) == sorted(order) and machine.applied_index == core.applied,
-            f"I6: applied {machine.applied_index}, handed, commit, last out of order: {order}",
+            f"I6: the indexes (applied, handed, commit, last) are inconsistent: {order}; "
+            f"the state machine is at {machine.applied_index}",
             process,
         )
         seen.applied = core.applied
@@ -374,7 +384,7 @@ class Rules:
             term, view = log.term_at(log.persisted), self._sim.disks[process.name].view
             self._require(
                 term is not None and (view.holds(log.persisted, term) or log.persisted <= snapshot_of(process)),
-                f"thinks {log.persisted}/{term} is durable, its disk ends at {view.last}",
+                f"treats entry {log.persisted}/{term} as durable, but its disk ends at {view.last}",
                 process,
             )
         if core.role == LEADER:
@@ -392,7 +402,7 @@ class Rules:
                 and not (progress.state == REPLICATE and progress.paused)
                 and progress.acked_round <= core.leading.rounds.newest
                 and len(progress.inflight) <= core.settings.max_inflight_messages,
-                f"its view of {name} is impossible: {progress.state} {progress.match} {progress.next}",
+                f"its replication progress for {name} is invalid: {progress.state} {progress.match} {progress.next}",
                 process,
             )
             known = core.term, progress.match
@@ -411,7 +421,8 @@ class Rules:
             return  # it had the entry when it acknowledged it, and has since truncated it for a newer leader
         self._require(
             self._sim.holds(record.incarnation, match, term),
-            f"R2: counts on {name} for {match}/{term}, which its disk {record.incarnation:016x} does not hold",
+            f"R2: counts {name} as holding entry {match}/{term}, "
+            f"which that member's disk {record.incarnation:016x} does not hold",
             process,
         )
 
@@ -425,7 +436,8 @@ class Rules:
         theirs, ours = log.term_at(core.verified), core.log.term_at(core.verified)
         self._require(
             core.verified <= log.last_index and (theirs == ours or None in (theirs, ours)),
-            f"R3: takes {core.verified} for shared: {ours} here, {theirs} at its leader",
+            f"R3: treats entry {core.verified} as matching its leader's log, "
+            f"but the term is {ours} here and {theirs} there",
             process,
         )
 
@@ -435,15 +447,17 @@ class Rules:
         self._leads_since[process.name] = process.local()
         own = process.replica.identity.incarnation
         before = truth.leaders.setdefault(core.term, own)
-        self._require(before == own, f"I1: {before:016x} led term {core.term}, now {own:016x}", process)
+        self._require(before == own, f"I1: two leaders in term {core.term}: {before:016x} and {own:016x}", process)
         membership = self._configs.before(process, core.leading.term_start)[1]
-        self._require(self._configs.may_lead(process), f"R1: leads, and may not even vote in {membership}", process)
+        self._require(self._configs.may_lead(process), f"R1: is the leader, but not a voter in {membership}", process)
         kept = self._sim.disks[process.name].view.hard_state
-        self._require((kept.term, kept.vote) == (core.term, process.member), f"R1: its own vote: {kept}", process)
+        self._require(
+            (kept.term, kept.vote) == (core.term, process.member), f"R1: its own vote is not on disk: {kept}", process
+        )
         votes = {voter for (term, voter), who in truth.counted.items() if term == core.term and who == own} | {own}
         self._require(
             self._configs.is_quorum(membership, votes),
-            f"R1: elected by {sorted(votes)} in term {core.term}; members are {membership}",
+            f"R1: elected without a quorum by {sorted(votes)} in term {core.term}; members are {membership}",
             process,
         )
         self._configs.leads_with(process)
@@ -454,7 +468,7 @@ class Rules:
         if index > core.log.base:
             self._require(
                 core.log.term_at(index) == truth.golden_at(index).term,
-                f"I4: elected without entry {index} of term {truth.golden_at(index).term}, committed before",
+                f"I4: elected without entry {index} of term {truth.golden_at(index).term}, which is committed",
                 process,
             )
 
@@ -488,14 +502,18 @@ class Rules:
             self._truth.extend(core)
         else:
             self._require(
-                core.commit <= self._truth.committed, f"R3: commits {core.commit}, its leader has not", process
+                core.commit <= self._truth.committed,
+                f"R3: commits {core.commit}, which its leader has not committed",
+                process,
             )
         self._agrees(process, core.commit)
 
     def _rule_of_commit(self, process: SimProcess) -> None:
         core = process.replica.core
         term = core.log.term_at(core.commit)
-        self._require(term == core.term, f"R2: commits {core.commit} of term {term} (pitfall 1)", process)
+        self._require(
+            term == core.term, f"R2: commits entry {core.commit} of the older term {term} (pitfall 1)", process
+        )
         assert term is not None
         sim, index = self._sim, core.commit
         configs = self._configs.in_log(process)
@@ -509,7 +527,7 @@ class Rules:
 
         self._require(
             any(every_half(membership, has_it) for at, membership in configs if at >= first),
-            f"R2: commits {index}, which too few hold on disk; members are {configs[-1][1]}",
+            f"R2: commits {index}, which no quorum has on disk; members are {configs[-1][1]}",
             process,
         )
 
@@ -529,7 +547,7 @@ class Rules:
 
         self._require(
             every_half(membership, has_it),
-            f"R2: commits {index} before its leader, and too few hold it on disk; members are {membership}",
+            f"R2: commits {index} before its leader, but no quorum has it on disk; members are {membership}",
             process,
         )
 
@@ -538,7 +556,8 @@ class Rules:
         if index > log.base:
             self._require(
                 log.term_at(index) == self._truth.golden_at(index).term,
-                f"I5: has {index} of term {log.term_at(index)} for committed, it is of another",
+                f"I5: treats entry {index} of term {log.term_at(index)} as committed, "
+                "but the committed entry has another term",
                 process,
             )
 
@@ -546,7 +565,7 @@ class Rules:
         """I5, I7: all members go through the same states."""
         machine = process.replica.machine
         self._require(
-            self._truth.hashes.get(batch.last) == machine.state_hash, f"I7: another state after {batch!r}", process
+            self._truth.hashes.get(batch.last) == machine.state_hash, f"I7: its state diverged after {batch!r}", process
         )
 
     def installed(self, process: SimProcess, command: InstallSnapshot) -> None:
@@ -556,11 +575,15 @@ class Rules:
             return
         meta, machine = command.meta, process.replica.machine
         self._require(
-            machine.applied_index >= meta.index, f"I8: at {machine.applied_index} after snapshot {meta.index}", process
+            machine.applied_index >= meta.index,
+            f"I8: has applied only {machine.applied_index} after installing snapshot {meta.index}",
+            process,
         )
         self._same_state(process)
         self._require(
-            self._truth.golden_at(meta.index).term == meta.term, f"I8: snapshot {meta.index} of {meta.term}", process
+            self._truth.golden_at(meta.index).term == meta.term,
+            f"I8: snapshot {meta.index} has the wrong term {meta.term}",
+            process,
         )
 
     # -----------------------------------------------------------------------------------------------------------------
@@ -576,7 +599,7 @@ class Rules:
     def _read_answered(self, process: SimProcess, read: FlooredRead, index: int) -> None:
         core, truth = process.replica.core, self._truth
         self._require(
-            index >= read.floor, f"R5: read at {index}, {read.floor} was committed before it was asked for", process
+            index >= read.floor, f"R5: stale read index {index}; {read.floor} was committed before the request", process
         )
         leads, leases = core.role == LEADER, core.settings.lease_reads
         # A follower may have left its leader in this same iteration, so accept any recent leader.
@@ -592,14 +615,18 @@ class Rules:
             confirmed = self._was_followed(core.term, self._sim.timeline.now - timeout)
             truth.note("read answered within a lease")
         if leads or not leases:
-            self._require(confirmed, "a read is answered, and no majority followed its leader since", process)
+            self._require(
+                confirmed, "answers a read, but no majority has confirmed the leader since the request", process
+            )
         truth.note("read answered by its leader" if leads else "read answered to a follower")
 
     def answered(self, process: SimProcess, read: FlooredRead) -> None:
         """Check that the local state is new enough when the caller is allowed to read it."""
         index = process.replica.machine.applied_index
         self._require(
-            index >= read.floor, f"R5: a caller reads at {index}, {read.floor} was committed when it asked", process
+            index >= read.floor,
+            f"R5: a caller reads at index {index}, but {read.floor} was committed before the call",
+            process,
         )
 
 

@@ -71,12 +71,12 @@ class Totals:
     def describe(self) -> str:
         rate = self.events / self.cpu_seconds if self.cpu_seconds else 0.0
         lines = [
-            f"{self.seeds} seeds, {self.events} events, {rate:.0f} a second and core; {self.seconds / 3600:.2f} "
+            f"{self.seeds} seeds, {self.events} events, {rate:.0f} per CPU second; {self.seconds / 3600:.2f} "
             f"simulated hours, {self.messages} messages, {self.crashes} crashes, {self.operations} operations of "
             f"clients, {self.committed} entries committed",
             f"  faults: {_listed(self.faults)}",
             f"  seen: {_listed(self.seen)}",
-            f"  probes: {len(self.probes) - len(self.never_met())} of {len(self.probes)} met",
+            f"  probes: {len(self.probes) - len(self.never_met())} of {len(self.probes)} reached",
         ]
         return "\n".join(lines)
 

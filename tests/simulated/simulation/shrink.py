@@ -52,7 +52,7 @@ class Shrinker:
         except AssertionError as error:
             self._kind = kind_of(error)
         else:
-            raise ValueError(f"nothing goes wrong: {self._best.command()}")
+            raise ValueError(f"the case does not fail: {self._best.command()}")
         end = sim.timeline.now
         if end < sim.knobs.chaos:
             # End the chaos phase at the time of the failure.

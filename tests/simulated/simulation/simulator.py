@@ -254,7 +254,8 @@ class GroupSimulation(Simulation):
     def _advance(self, until: float) -> None:
         if not self.timeline.run(until, min(self.events_max, self.timeline.count + self.step_events_max)):
             raise Stuck(
-                f"{self.timeline.count} events by {self.timeline.now:.4f}: they never end{self._describe_all()}"
+                f"{self.timeline.count} events by {self.timeline.now:.4f}: "
+                f"the event limit is reached{self._describe_all()}"
             )
         self._check_quorum()
 
@@ -341,7 +342,7 @@ class GroupSimulation(Simulation):
         self.leases.check_end()
         for process in self.healthy():
             found = process.replica.machine.state_hash
-            self.truth.require(found == self.truth.machine.state_hash, "I7: another state at the end", process)
+            self.truth.require(found == self.truth.machine.state_hash, "I7: its final state diverged", process)
 
     def _check_quorum(self) -> None:
         """Check that a leader that cannot reach a majority steps down in time (check-quorum, pitfall 8)."""
@@ -361,7 +362,7 @@ class GroupSimulation(Simulation):
                 continue
             since = self._cut_off_since.setdefault(name, now)
             if (now - since) * min(self.knobs.rates) > timeout + self.network.slowest + self.hardware.timer_delay:
-                self.truth.require(False, "leads since long without a quorum", process)
+                self.truth.require(False, "stays leader for too long without a quorum", process)
 
     # -----------------------------------------------------------------------------------------------------------------
     # Member processes and disks.
@@ -537,12 +538,12 @@ class GroupSimulation(Simulation):
         for note in recovered.notes:
             self.truth.note("torn tail cut" if "torn" in note else "snapshot set aside")
         if recovered.damage:
-            self.truth.require(bool(harm), f"calls its disk damaged: {recovered.damage}", process)
+            self.truth.require(bool(harm), f"reports damage on an intact disk: {recovered.damage}", process)
             self.truth.note("damage found")
             return
         problem = self.disks[name].compare(recovered)
         if problem:
-            self.truth.require(False, f"lost what its disk had kept ({harm or 'unharmed'}): {problem}", process)
+            self.truth.require(False, f"lost durable data ({harm or 'unharmed'}): {problem}", process)
 
     def _out(self, name: str, why: str) -> None:
         self.trace_event(name, why)

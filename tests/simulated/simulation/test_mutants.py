@@ -135,7 +135,7 @@ def test_an_outdated_edit_fails_even_if_its_exception_is_handled() -> None:
     [
         (Stuck("at 3.1: nobody leads"), "liveness"),
         (Violation("at 3.1: a: R2: commits 3 of term 1"), "R2"),
-        (Violation("at 3.1: a: lost what its disk had kept (rot): kept this"), "recovery"),
+        (Violation("at 3.1: a: lost durable data (rot): kept this"), "recovery"),
         (Violation("at 3.1: a: elected within the lease of b"), "rules"),
         (AssertionError("entry 3 after 1"), "stated invariant"),
     ],

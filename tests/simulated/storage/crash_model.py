@@ -151,25 +151,30 @@ class Promises:
         With `newest_lost`, the newest snapshot was corrupted, so the previous one is acceptable.
         """
         if found.refusal:
-            raise Lost(f"it does not start: {found.refusal}")
+            raise Lost(f"the storage does not open: {found.refusal}")
         identities = self.identities[self.known :]
         if None not in identities and found.identity not in identities:
-            raise Lost(f"the directory says it is {found.identity}, not one of {identities}")
+            raise Lost(f"the directory's identity is {found.identity}, not one of {identities}")
         promised = self.snapshot if not newest_lost else self.kept[0]
         if found.snapshot not in self.begun or found.snapshot < promised:
-            raise Lost(f"the newest snapshot is {found.snapshot}; {promised} was promised, {self.begun} were begun")
+            raise Lost(
+                f"the newest snapshot is {found.snapshot}; {promised} was acknowledged, and {self.begun} were started"
+            )
         for state in reversed(self.states[self.acknowledged :]):
             if state.hard_state != found.hard_state:
                 continue
             if state.log_after(found.snapshot) == list(found.batches):
                 if not found.snapshot[0] <= found.commit <= max(state.commit, found.snapshot[0]):
-                    raise Lost(f"commit index {found.commit}; {state.commit} was said, snapshot {found.snapshot}")
+                    raise Lost(
+                        f"commit index {found.commit} is out of range; {state.commit} was written, "
+                        f"and the snapshot is {found.snapshot}"
+                    )
                 if found.commit > found.last:
                     raise Lost(f"commit index {found.commit}, but the log ends at {found.last}")
                 return state
         raise Lost(
             f"{found.hard_state}, snapshot {found.snapshot}, batches {found.batches} are none of the "
-            f"{len(self.states) - self.acknowledged} states that may be: {self.states[self.acknowledged :]}"
+            f"{len(self.states) - self.acknowledged} allowed states: {self.states[self.acknowledged :]}"
         )
 
     def adopt(self, found: Found, kept: list[tuple[int, int]]) -> ModelState:

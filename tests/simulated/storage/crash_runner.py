@@ -164,7 +164,7 @@ class CrashRunner:
         for survivor in self._survivors(disk):
             again = self._found_on(survivor)
             if again != reported:
-                raise Lost(f"a start reported {reported}; after a power cut the next found {again}")
+                raise Lost(f"a start reported {reported}; after a power cut, the next start found {again}")
 
     def _goes_on(self, disk: CrashDisk, storage: DiskStorage, found: Found) -> None:
         """Check that storage works after recovery: writes into a new segment, and a snapshot, survive a power cut."""
@@ -185,7 +185,7 @@ class CrashRunner:
 
     def _needs(self, storage: DiskStorage, durable: int) -> None:
         if storage.failure is not None or storage.durable() != durable:
-            raise Lost(f"after a start it does not go on: {storage.failure}, durable {storage.durable()}")
+            raise Lost(f"the storage cannot write after a restart: {storage.failure}, durable {storage.durable()}")
 
     def _stop_inside_the_start(self, disk: CrashDisk, promises: Promises) -> None:
         """Cut the power before every file operation of a recovery."""

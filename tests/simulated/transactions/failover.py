@@ -58,7 +58,7 @@ class FailoverSimulation(CommitSimulation):
         node = self.group.leader()
         written = dict(node.config.items("row/", linearizable=True))
         reported = {status.id for status in node.transactions.in_doubt() if status.state == "in doubt"}
-        require(self.evicts or not reported, f"reported although no commit was evicted: {reported}")
+        require(self.evicts or not reported, f"reported as in doubt although no commit was evicted: {reported}")
         for database in self.databases:
             for xid in [xid for xid in database.prepared if xid.gtrid in reported]:
                 database.rows |= database.prepared.pop(xid) & written.keys()

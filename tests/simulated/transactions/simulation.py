@@ -242,8 +242,11 @@ class CommitSimulation:
         for node in self.group.running[:1]:
             machine = caller_of(node).loop.engine.machine
             state = read_state(machine.capture().chunks())
-            require(state.transactions.records == machine.transactions.records, "a snapshot has other records")
-            require(state.locks.pins("job") == machine.locks.pins("job"), "a snapshot has other pins")
+            require(
+                state.transactions.records == machine.transactions.records,
+                "the records differ after restoring a snapshot",
+            )
+            require(state.locks.pins("job") == machine.locks.pins("job"), "the pins differ after restoring a snapshot")
 
     def check_branches(self):
         """Stop at a violation that cannot heal, instead of running until `check_final_state`."""
@@ -251,7 +254,7 @@ class CommitSimulation:
             key = attempt.key
             if any(key in one.rows for one in attempt.databases):
                 whole = all(key in one.rows or {key} in one.prepared.values() for one in attempt.databases)
-                require(whole, f"{attempt.tx.id} is half done")
+                require(whole, f"{attempt.tx.id} is only partly committed")
                 require("aborted" not in attempt.reported, f"{attempt.tx.id} was reported as {attempt.reported}")
 
     def leftovers(self, leader):
@@ -274,7 +277,8 @@ class CommitSimulation:
         for attempt in self.attempts:
             done = attempt.key in written
             require(
-                all((attempt.key in one.rows) == done for one in attempt.databases), f"{attempt.tx.id} is half done"
+                all((attempt.key in one.rows) == done for one in attempt.databases),
+                f"{attempt.tx.id} is only partly committed",
             )
             require(
                 ("aborted" if done else "committed") not in attempt.reported,

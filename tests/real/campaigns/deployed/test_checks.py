@@ -56,7 +56,7 @@ def test_wrong_reads_are_found(reads: list[Call], message: str) -> None:
 
 
 def test_a_gap_in_a_watch_is_found() -> None:
-    with pytest.raises(AssertionError, match="never told of"):
+    with pytest.raises(AssertionError, match="never delivered"):
         check_config(watched=(1, 3))
 
 

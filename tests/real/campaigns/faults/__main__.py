@@ -25,9 +25,9 @@ def attempt(runner: Runner, one: Scenario) -> list[str]:
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python tests faults", description=__doc__)
-    parser.add_argument("words", nargs="*", help="only faults with all of these in their names")
-    parser.add_argument("--quick", action="store_true", help="only the series of faults")
-    parser.add_argument("--keep", action="store_true", help="keep the files of those that went well too")
+    parser.add_argument("words", nargs="*", help="run only faults with all of these words in their names")
+    parser.add_argument("--quick", action="store_true", help="run only the series of faults")
+    parser.add_argument("--keep", action="store_true", help="keep the files of successful runs too")
     options = parser.parse_args()
     runner = Runner("faults", keep=options.keep)
     print(table(HEAD, [attempt(runner, one) for one in scenarios(options.quick) if matches(one.name, options.words)]))

@@ -66,7 +66,9 @@ def build_log(recorded: Recorded) -> Log:
     def add(who: str, revision: int, key: str, value: Any) -> None:
         known = log.changes.setdefault(revision, {})
         log.told_by[revision].add(who)
-        assert known.setdefault(key, value) == value, f"{who}: {key} at {revision} is {value!r}, else {known[key]!r}"
+        assert known.setdefault(key, value) == value, (
+            f"{who}: {key} at {revision} is {value!r}, but was also reported as {known[key]!r}"
+        )
 
     for watched in recorded.watches:
         for event in watched.events:
@@ -91,7 +93,7 @@ def check_writes(recorded: Recorded, log: Log) -> int:
     for attempt in recorded.calls:
         for value in attempt.writes.values():
             if value is not None:
-                assert value not in writers, f"each value is written once, and {value!r} was not"
+                assert value not in writers, f"each value must be written once, but {value!r} was written again"
                 writers[value] = attempt
     places: dict[Any, int] = {}
     for revision, changes in sorted(log.changes.items()):
@@ -101,14 +103,18 @@ def check_writes(recorded: Recorded, log: Log) -> int:
             assert value in writers, f"{key} was {value!r} at {revision}, which nobody wrote"
             call = writers[value]
             assert call.outcome not in (REFUSED, CONFLICT), (
-                f"{key} was {value!r} at {revision}; {call.client} was told {call.outcome}, so without effect"
+                f"{key} was {value!r} at {revision}; {call.client} got {call.outcome}, so the write must have no effect"
             )
             assert call.writes.get(key) == value, f"{value!r} was written to {list(call.writes)}, and found in {key}"
             assert call.outcome != OK or call.revision == revision, (
                 f"{value!r} was acknowledged at {call.revision} and happened at {revision}"
             )
-            assert call.writes.items() <= changes.items(), f"half of {call.client}'s {call.writes} at {revision}"
-            assert value not in places or places[value] == revision, f"{value!r} at {places[value]} and at {revision}"
+            assert call.writes.items() <= changes.items(), (
+                f"only part of {call.client}'s {call.writes} was applied at {revision}"
+            )
+            assert value not in places or places[value] == revision, (
+                f"{value!r} was applied twice, at {places[value]} and at {revision}"
+            )
             places[value] = revision
             _check_condition(call, revision, log)
     return len(places)
@@ -122,8 +128,9 @@ def _check_condition(call: Call, revision: int, log: Log) -> None:
     for key, expected in required.items():
         found = _shown(log, key, log.at(key, revision - 1))
         assert found == expected, (
-            f"{call.client} wrote at {revision} (told by {sorted(log.told_by[revision])}) as {key} was at {expected}; "
-            f"it was at {found} (told by {sorted(log.told_by[found])})"
+            f"{call.client} wrote at {revision} (reported by {sorted(log.told_by[revision])}) expecting {key} at "
+            f"{expected}; "
+            f"it was at {found} (reported by {sorted(log.told_by[found])})"
         )
 
 
@@ -198,7 +205,9 @@ def _check_found(call: Call, log: Log, key: str, revision: int, value: Any, floo
     A key may be absent only if it did not exist at `floor`, or was deleted later.
     """
     if revision:
-        assert log.value(key, revision) == value, f"{call.client} found {key} {value!r} at {revision}, which never was"
+        assert log.value(key, revision) == value, (
+            f"{call.client} found {key} {value!r} at {revision}, which is not in the history"
+        )
         assert revision >= floor, f"{call.client} found {key} at {revision} after {floor} was acknowledged"
     elif _shown(log, key, floor):
         revisions = log.revisions[key]
@@ -217,7 +226,7 @@ def check_conflicts(recorded: Recorded, log: Log) -> int:
         requires = call.asked.get("requires") or {call.asked["key"]: call.asked["expected"]}
         (key, expected) = next(iter(requires.items()))
         found = call.answer["revision"]
-        assert found != expected, f"{call.client} was refused {key} at {expected}, and that is where it was"
+        assert found != expected, f"{call.client} got a conflict although {key} was at the expected revision {expected}"
         floor = log.at(key, floors.floor(key, call.invoked))
         _check_found(call, log, key, found, call.answer["value"], floor)
         checked += 1
@@ -273,7 +282,7 @@ def _check_watch(watched: Watched, log: Log, known: list[int]) -> None:
     told: dict[int, set[str]] = defaultdict(set)
     last, replaced = 0, _replaced(watched)
     for event in watched.events:
-        assert event.revision >= last, f"{watched.name} told {event.revision} after {last}"
+        assert event.revision >= last, f"{watched.name} delivered revision {event.revision} after {last}"
         assert event.key not in told[event.revision], f"{watched.name} delivered {event.key} at {event.revision} twice"
         told[event.revision].add(event.key)
         last = event.revision
@@ -282,7 +291,7 @@ def _check_watch(watched: Watched, log: Log, known: list[int]) -> None:
         missing = log.changes[revision].keys() - told.get(revision, set())
         if any(after < revision <= up_to for after, up_to in replaced):
             continue
-        assert not missing, f"{watched.name} went from before {revision} to {last} and never told of {missing}"
+        assert not missing, f"{watched.name} went from before {revision} to {last} and never delivered {missing}"
 
 
 def _replaced(watched: Watched) -> list[tuple[int, int]]:
@@ -310,7 +319,7 @@ def check_gaps(recorded: Recorded) -> None:
             for key in log.changes.get(revision, {})
             if (key, revision) not in told
         ]
-        assert not missed, f"{watched.name} was never told of {len(missed)} changes, nor that it was not"
+        assert not missed, f"{watched.name} never delivered {len(missed)} changes, and reported no gap"
 
 
 def check_alone(recorded: Recorded, alone: Iterable[Alone]) -> int:
@@ -321,7 +330,7 @@ def check_alone(recorded: Recorded, alone: Iterable[Alone]) -> int:
             if call.process.split("/")[0] == one.member and one.began <= call.invoked < one.ended:
                 asked += 1
                 decided = call.outcome in (OK, CONFLICT) and call.returned < one.ended
-                assert not decided, f"{one.member} could reach no majority, and was answered: {call}"
+                assert not decided, f"{one.member} could reach no majority, but completed a call: {call}"
     return asked
 
 
@@ -343,11 +352,11 @@ def check_end(recorded: Recorded, everything: Iterable[dict[str, list[Any]]]) ->
     present, unless a later write replaced it.
     """
     found = list(everything)
-    assert found, "nobody is left to ask"
-    assert all(one == found[0] for one in found), "the members do not hold the same"
+    assert found, "no member is left to report its final state"
+    assert all(one == found[0] for one in found), "the members' final states differ"
     log = build_log(recorded)
     for key, (value, revision) in found[0].items():
-        assert log.value(key, revision) == value, f"{key} ends as {value!r} at {revision}, which never was"
+        assert log.value(key, revision) == value, f"{key} ends as {value!r} at {revision}, which is not in the history"
     for call in recorded.acknowledged():
         for key in call.writes:
             last = log.revisions.get(key, [0])[-1]

@@ -244,13 +244,18 @@ def _fill(harness: Harness, which: str) -> None:
         with harness.fault():
             disk.fill()
             log = harness[name].log
-            harness.until(lambda: "no room for the log" in log.read_text(errors="replace"), f"{name} has no room left")
+            harness.until(
+                lambda: "no room for the log" in log.read_text(errors="replace"), f"{name} logs that its disk is full"
+            )
             if which == "leader":
-                harness.until(lambda: harness.leads() != name, f"{name} leads on with a full disk")
+                harness.until(lambda: harness.leads() != name, f"{name}, whose disk is full, is no longer the leader")
             harness.progress(harness.others(name))
             disk.empty()
         # The member resumes without a restart.
-        harness.until(lambda: "the log is writable again" in log.read_text(errors="replace"), f"{name} does not go on")
+        harness.until(
+            lambda: "the log is writable again" in log.read_text(errors="replace"),
+            f"{name} logs that it can write again",
+        )
         harness.progress(name)
 
 

@@ -205,7 +205,9 @@ class Harness(Group):
         everything = [member.call("everything", timeout=MAX_WAIT) for member in self.alive]
         for member in self.alive:
             self.check_syncs(member.name)
-            self.until(lambda told=member: told.call("told") >= newest, f"the watch of {member.name} tells everything")
+            self.until(
+                lambda told=member: told.call("told") >= newest, f"the watch of {member.name} delivers every change"
+            )
         return read_records(self.directory.glob("*.history")), everything
 
     def check_syncs(self, name: str) -> None:

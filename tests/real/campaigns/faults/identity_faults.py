@@ -20,7 +20,7 @@ def _never_votes(harness: Harness, unknown_peer: str) -> None:
     harness.kill(second)
     harness.hold_alone(first, ALONE_SECONDS)
     harness.until(
-        lambda: harness[first].call("status")["role"] != "leader", f"{first}, alone with {unknown_peer}, leads no more"
+        lambda: harness[first].call("status")["role"] != "leader", f"{first}, alone with {unknown_peer}, steps down"
     )
     harness.again(second)
     harness.progress(first + second)
@@ -34,7 +34,7 @@ def wiped(harness: Harness) -> None:
         shutil.rmtree(harness[name].data_dir)
         harness.out.add(name)
         harness[name].start()
-        harness.until(lambda: harness[name].call("measurements")["refusal"], f"{name} hears that it is refused")
+        harness.until(lambda: harness[name].call("measurements")["refusal"], f"{name} learns that it is refused")
         _never_votes(harness, name)
         with pytest.raises(coord.IdentityError, match="refused by its group"):
             harness[name].call("put", key="k/wiped", value="by the wiped one", timeout=1.0)

@@ -22,7 +22,8 @@ def isolate_the_leader(harness: Harness) -> None:
         harness.network.isolate(leader)
         harness.progress(harness.others(leader))
         harness.until(
-            lambda: harness[leader].call("status")["role"] != "leader", f"{leader}, who hears nobody, leads no more"
+            lambda: harness[leader].call("status")["role"] != "leader",
+            f"{leader}, which receives no messages, steps down",
         )
         harness.hold(WHILE)
 
@@ -120,7 +121,9 @@ def quorum_loss(harness: Harness) -> None:
     with harness.fault():
         harness.network.keep(*(hub + other for other in harness.others(hub)))
         # The old leader steps down when a majority has been silent for an election timeout.
-        harness.until(lambda: harness[hub].call("status")["role"] == "leader", f"{hub}, whom all reach, leads")
+        harness.until(
+            lambda: harness[hub].call("status")["role"] == "leader", f"{hub}, which every member can reach, leads"
+        )
         harness.progress(harness.names)
         harness.hold(WHILE)
 
@@ -314,7 +317,10 @@ def slow_snapshot(harness: Harness) -> None:
     harness.kill(follower)
     before = harness[harness.leads()].call("status")["applied_index"]
     enough = 3 * SMALL["snapshot_entries"]
-    harness.until(lambda: harness[harness.leads()].call("status")["applied_index"] > before + enough, "a log cut short")
+    harness.until(
+        lambda: harness[harness.leads()].call("status")["applied_index"] > before + enough,
+        "enough entries to compact the log",
+    )
     with harness.fault():
         harness.network.weather(rate=125_000)
         harness.again(follower)

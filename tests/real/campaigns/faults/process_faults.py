@@ -182,7 +182,9 @@ def pause_until_snapshot(harness: Harness) -> None:
         before = harness[leader].call("status")["applied_index"]
         harness.pause(follower)
         enough = before + 3 * SMALL["snapshot_entries"]
-        harness.until(lambda: harness[leader].call("status")["applied_index"] > enough, "a log cut short")
+        harness.until(
+            lambda: harness[leader].call("status")["applied_index"] > enough, "enough entries to compact the log"
+        )
         harness.resume(follower)
         harness.progress(follower)
     assert harness[follower].call("measurements")["snapshots_installed"], f"{follower} caught up without a snapshot"

@@ -21,8 +21,13 @@ PLACE = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python tests hostile", description=__doc__)
-    parser.add_argument("words", nargs="*", help="only what has all of these in its name")
-    parser.add_argument("--seconds", type=float, default=10.0, help="of each attack, and of the peace before it; 10")
+    parser.add_argument("words", nargs="*", help="run only attacks with all of these words in their names")
+    parser.add_argument(
+        "--seconds",
+        type=float,
+        default=10.0,
+        help="the duration of each attack, and of the baseline before it (default: 10)",
+    )
     options = parser.parse_args()
     outcomes = []
     with tempfile.TemporaryDirectory(prefix="coord-hostile-", dir=PLACE) as place, AttackedGroup(Path(place)) as group:
@@ -33,7 +38,7 @@ def main() -> int:
                 print("    " + "; ".join(outcomes[-1].cells()[1:]), *outcomes[-1].errors[:3], sep="\n    ", flush=True)
     print(table(HEAD, [outcome.cells() for outcome in outcomes]))
     failed = [outcome.attack for outcome in outcomes if not outcome.well]
-    print(f"{len(outcomes)} attacks; beyond what is allowed: {', '.join(failed) or 'none'}")
+    print(f"{len(outcomes)} attacks; over the limits: {', '.join(failed) or 'none'}")
     return int(bool(failed))
 
 

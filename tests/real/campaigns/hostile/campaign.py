@@ -32,7 +32,15 @@ AT_THE_END = "T ended"
 GROWTH_MAX = 64 << 20
 RATIO_MAX = 3.0
 
-HEAD = ["attack on the leader", "sent", "leader changes", "memory, MiB", "p99, ms (in peace)", "ratio", "counted as"]
+HEAD = [
+    "attack on the leader",
+    "sent",
+    "leader changes",
+    "memory growth, MiB",
+    "p99, ms (baseline)",
+    "ratio",
+    "rejections",
+]
 
 
 @dataclass(slots=True)

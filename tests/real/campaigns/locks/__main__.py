@@ -26,14 +26,16 @@ def attempt(runner: Runner, campaign: Campaign) -> Row | None:
     for wait in row.exceeded:
         print(f"    exceeded: {wait}", flush=True)
     for wait in row.unexplained:
-        print(f"    lost for no reason given: {wait}", flush=True)
+        print(f"    lost without a known cause: {wait}", flush=True)
     return row
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python tests locks", description=__doc__)
-    parser.add_argument("words", nargs="*", help="only what has all of these in its name")
-    parser.add_argument("--quick", action="store_true", help="only the short campaign, and short measurements")
+    parser.add_argument(
+        "words", nargs="*", help="run only campaigns and measurements with all of these words in their names"
+    )
+    parser.add_argument("--quick", action="store_true", help="run only the short campaign, and short measurements")
     options = parser.parse_args()
     runner = Runner("locks")
     chosen = [one for one in campaigns(not options.quick) if matches(one.name, options.words)]
@@ -49,8 +51,9 @@ def main() -> int:
     if lines:
         print(table(measurements.HEAD, lines))
     print(
-        f"{sum(sum(row.kinds.values()) for row in rows)} faults, {sum(row.hit for row in rows)} of a holder at work; "
-        f"{sum(len(row.exceeded) for row in rows)} waited too long"
+        f"{sum(sum(row.kinds.values()) for row in rows)} faults, "
+        f"{sum(row.hit for row in rows)} of them hit a working holder; "
+        f"{sum(len(row.exceeded) for row in rows)} waits were too long"
     )
     return runner.finish()
 

@@ -221,8 +221,8 @@ class Row:
 
 
 HEAD = [
-    *("group", "faults", "of a holder at work", "holds", "writes / refused", "looks", "stopped holders"),
-    *("told after SIGCONT, s: p50 / max", "told after a cut, s: p50 / max"),
+    *("group", "faults", "hit a working holder", "holds", "writes / refused", "validity checks", "stopped holders"),
+    *("notified after SIGCONT, s: p50 / max", "notified after a partition, s: p50 / max"),
     *("free after a fault, s: p50 / max / bound", "exceeded"),
     *("free after a release, ms: p50 / p99 / max", "s"),
 ]

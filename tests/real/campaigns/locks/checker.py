@@ -59,7 +59,7 @@ def check_replayed(truth: Truth, state_hash: str) -> None:
 
 def check_order(truth: Truth) -> int:
     """Check that, in log order, each hold ends before the next starts, and tokens increase."""
-    assert truth.most <= 1, f"{truth.most} held the lock at once"
+    assert truth.most <= 1, f"{truth.most} contenders held the lock at once"
     for earlier, later in pairwise(truth.grants):
         assert 0 < earlier.gone <= later.granted, f"{earlier} overlaps {later}"
         assert earlier.token < later.token, f"tokens do not rise from {earlier} to {later}"
@@ -73,11 +73,11 @@ def check_file(truth: Truth, file: File, records: Records) -> int:
     for place, write in enumerate(file.writes, 1):
         assert write.token > newest, f"write {place} has token {write.token} after {newest}"
         newest = write.token
-        assert write.counter == place, f"write {place} made the counter {write.counter}: one was lost"
+        assert write.counter == place, f"write {place} made the counter {write.counter}: an update was lost"
         assert write.token in by_token, f"write {place} has token {write.token}, which nobody was granted"
         assert write.token in noted, f"write {place} has token {write.token}, which no contender recorded"
         held = noted[write.token]
-        assert f"{held.member} {held.contender}" == write.contender, f"write {place} is not of {held}"
+        assert f"{held.member} {held.contender}" == write.contender, f"write {place} was not made by {held}"
         # "" means that the process was killed after the commit, but before it recorded the write.
         assert held.write in ("written", ""), f"the record of {held} contradicts write {place}"
     assert file.counter == len(file.writes), f"the counter is {file.counter} after {len(file.writes)} writes"
@@ -95,7 +95,7 @@ def check_refusals(truth: Truth, records: Records) -> int:
         own, other = by_token[held.token], by_token.get(held.newest)
         assert other is not None, f"{held} was refused for token {held.newest}, which nobody was granted"
         assert own.gone and own.gone <= other.granted, f"{held} was fenced off by {other} while it held the lock"
-        assert held.release != "ok", f"{held} had lost its hold, and was told that it was released"
+        assert held.release != "ok", f"{held} had lost its hold, but its release succeeded"
     return len(refused)
 
 
@@ -104,10 +104,10 @@ def check_records(truth: Truth, records: Records) -> int:
     granted = {grant.request: grant for grant in truth.grants}
     for request, held in records.holds.items():
         grant = granted.get(request)
-        assert grant is not None, f"{held} was told of a hold that the log has not"
-        assert (grant.token, grant.owner) == (held.token, held.member), f"{held} is {grant} in the log"
+        assert grant is not None, f"{held} was granted a hold that is not in the log"
+        assert (grant.token, grant.owner) == (held.token, held.member), f"{held} differs from {grant} in the log"
     for grant in truth.grants:
-        assert grant.gone, f"{grant} is held still, and nobody is there who would"
+        assert grant.gone, f"{grant} is still held, although no contender is left"
     return len(records.holds)
 
 
@@ -121,7 +121,7 @@ def check_looks(truth: Truth, records: Records) -> int:
         theirs = records.time_of(later.granted)
         for at, good in held.looks:
             assert not good or at < theirs, (
-                f"{held.process} {held.contender} was told at {at:.4f} that it holds with token {held.token}; "
+                f"{held.process} {held.contender} saw a valid hold at {at:.4f} with token {held.token}; "
                 f"{later.owner} had been granted {later.token} at {theirs:.4f}"
             )
             checked += 1
@@ -144,11 +144,11 @@ def check_stopped(records: Records, faults: Iterable[Fault]) -> int:
         if not after or (held.released is not None and held.released < fault.began):
             # The holder had finished its work before the signal arrived.
             continue
-        assert not any(after), f"{held} was told that it holds after it had been stopped"
+        assert not any(after), f"{held} saw a valid hold after it had been stopped"
         if held.write == "undone":
             # The write timed out, because another process kept the SQLite file locked.
             continue
-        assert held.lost is not None, f"{held} was not told that it was lost"
+        assert held.lost is not None, f"{held} was not notified of its loss"
         assert held.release == "NotHeld", f"releasing the lost {held} gave {held.release!r}, not NotHeld"
         checked += 1
     return checked

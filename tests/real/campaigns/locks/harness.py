@@ -92,7 +92,7 @@ class LockHarness(Harness):
                     return name, token
             return None
 
-        worker: tuple[str, int] = self.until(found, "a hold with work left")
+        worker: tuple[str, int] = self.until(found, "a holder that is still working")
         return worker
 
     def waiter(self) -> str:
@@ -123,7 +123,7 @@ class LockHarness(Harness):
         """Let the targeted holder finish its work, and wait until it has recorded the outcome."""
         member = self[fault.member]
         member.call("linger", token=fault.token, seconds=0.0)
-        self.until(lambda: member.call("over", token=fault.token), f"an end of {fault}")
+        self.until(lambda: member.call("over", token=fault.token), f"the end of {fault}")
 
     def until_outlived(self, fault: Fault) -> None:
         """Wait until a later holder has read the file.

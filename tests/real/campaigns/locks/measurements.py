@@ -100,7 +100,7 @@ def idle(harness: LockHarness, quick: bool) -> Results:
     without = _counted(harness, seconds)
     for name, threads in zip(harness.names, (6, 5, 5), strict=True):
         harness[name].call("begin_waiting", name=NAME, threads=threads)
-    harness.until(lambda: len(harness[leader].call("lock", name=NAME)["waiting"]) == 16, "16 that wait")
+    harness.until(lambda: len(harness[leader].call("lock", name=NAME)["waiting"]) == 16, "16 waiters")
     harness.settled()
     during = _counted(harness, seconds)
     holder.call("release_held")
@@ -120,7 +120,7 @@ def idle(harness: LockHarness, quick: bool) -> Results:
     )
     text += f"{without['frames_sent']} and {without['turns']}; no entries; at most "
     text += f"{1000 * max(used):.1f} ms of processor time in the thread of a waiter"
-    return Results([["16 that wait", text]], [])
+    return Results([["16 waiters", text]], [])
 
 
 def _counted(harness: LockHarness, seconds: float) -> dict[str, int]:

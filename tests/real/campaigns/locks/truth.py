@@ -56,7 +56,7 @@ def replay(batches: Iterable[Batch], name: str) -> Truth:
                 if event.kind == GRANTED:
                     hold = machine.locks.hold(*request)
                     # The hold would be None if one entry both granted and ended it, which would make the grant useless.
-                    assert hold is not None, f"entry {index} grants {request}, and takes it back"
+                    assert hold is not None, f"entry {index} grants {request}, and also ends that hold"
                     held[request] = Grant(request, hold.owner, hold.token, index, asked=queue.get(request, 0))
                     grants.append(held[request])
                 elif event.kind == GONE and request in held:

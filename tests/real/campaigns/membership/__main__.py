@@ -19,9 +19,9 @@ from real.campaigns.membership.crowd import run as run_crowd
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python tests membership", description=__doc__)
-    parser.add_argument("words", nargs="*", help="only what has all of these in its name")
-    parser.add_argument("--quick", action="store_true", help="only the short campaigns")
-    parser.add_argument("--times", type=int, default=1, help="how often each")
+    parser.add_argument("words", nargs="*", help="run only campaigns with all of these words in their names")
+    parser.add_argument("--quick", action="store_true", help="run only the short campaigns")
+    parser.add_argument("--times", type=int, default=1, help="how many times to run each campaign")
     options = parser.parse_args()
     runner = Runner("membership")
 

@@ -24,7 +24,7 @@ OPTIONS: dict[str, Any] = {**CROWDED, "wal_segment_bytes": 256 << 10, "snapshot_
 #: The number of remote clients that write, in addition to the threads in the members.
 CLIENTS = 3
 
-HEAD = ["campaign", "ok / unknown / refused by who was removed", "checks", "longest gap between writes", "s", "notes"]
+HEAD = ["campaign", "ok / unknown / refused by a removed member", "checks", "longest gap between writes", "s", "notes"]
 
 
 @dataclass(slots=True, frozen=True)

@@ -26,8 +26,8 @@ def check_guests(
         others = [list(holder) for holder in holders[report["lock"]] if list(holder) != [name, report["token"]]]
         assert not others, f"{report['lock']} is held by {others}, not by {name}: {report}"
         missed = [gap for gap in report["gaps"] if gap[1] > gap[0]]
-        assert not missed, f"the watch of {name} left out values: {report['gaps']}"
-        assert len(report["gaps"]) <= repeats, f"the watch of {name} told values again: {report['gaps']}"
+        assert not missed, f"the watch of {name} skipped values: {report['gaps']}"
+        assert len(report["gaps"]) <= repeats, f"the watch of {name} repeated values: {report['gaps']}"
         seen["events"] += report["events"]
         seen.update(report["states"])
     seen["guests"] = len(reports)

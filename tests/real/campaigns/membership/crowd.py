@@ -16,9 +16,9 @@ from real.campaigns.membership.harness import Action, MembershipHarness, usage
 from real.campaigns.parent import ScriptProcess, call_all
 
 HEAD = [
-    *("until, s", "leader", "members: % of a processor", "members: MiB", "clients: % of a processor", "clients: MiB"),
+    *("until, s", "leader", "members: % of a core", "members: MiB", "clients: % of a core", "clients: MiB"),
     *("renewals/s at the leader (messages)", "frames in / out of the leader, per s", "worst lag of a member, ms"),
-    *("watch events/s", "meanwhile"),
+    *("watch events/s", "faults"),
 ]
 #: Seconds for all clients of a process to connect, or to report their state.
 LONG = 300.0

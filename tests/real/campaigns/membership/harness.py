@@ -151,7 +151,7 @@ class MembershipHarness(Harness):
     def add(self, name: str, asked: str, *, start_first: bool = False) -> None:
         """Add a new member, and wait until it is a voter."""
         self.newcomer(name)
-        with self.action(f"add {name}, asked of {asked}"):
+        with self.action(f"add {name}, requested through {asked}"):
             if start_first:
                 self.begin(name)
             self.change(asked, "add", name)
@@ -162,11 +162,11 @@ class MembershipHarness(Harness):
     def remove(self, name: str, asked: str) -> None:
         """Remove a member, and wait until its process has learned of the removal."""
         leads = self.leads() == name
-        with self.action(f"remove {name}{', the leader' if leads else ''}, asked of {asked}", disturbs=True):
+        with self.action(f"remove {name}{', the leader' if leads else ''}, requested through {asked}", disturbs=True):
             self.gone.add(name)
             self.out.add(name)
             self.change(asked, "remove", name)
-            self.until(lambda: self[name].call("removed"), f"{name} hears that it was removed")
+            self.until(lambda: self[name].call("removed"), f"{name} learns that it was removed")
             self.end_of(name)
 
     def end_of(self, name: str) -> None:
@@ -181,7 +181,7 @@ class MembershipHarness(Harness):
         """Kill a member, wipe its disk, replace it under the same name, and wait until it is a voter."""
         leads = self.leads() == name
         with self.action(
-            f"kill -9 of {name}{', the leader' if leads else ''}, and its disk", disturbs=True, member=name
+            f"kill -9 of {name}{', the leader' if leads else ''}, and loss of its disk", disturbs=True, member=name
         ):
             self.kill(name)
             self.directory_starts.append((name, self[name].starts_on_directory))

@@ -58,7 +58,7 @@ def kill_the_leader(harness: MembershipHarness) -> None:
         harness.begin(name)
         harness.until_votes(name)
         lost = next(other for other in harness.others(harness.leads()) if other != name)
-        with harness.action(f"kill -9 of {lost}, and its disk", disturbs=True, member=lost):
+        with harness.action(f"kill -9 of {lost}, and loss of its disk", disturbs=True, member=lost):
             harness.kill(lost)
             harness[lost].wipe()
             harness.begin(lost)
@@ -69,7 +69,7 @@ def kill_the_leader(harness: MembershipHarness) -> None:
         harness.gone.add(goes)
         harness.out.add(goes)
         _asked_and_killed(harness, "remove", goes, rng.choice([0.0, 0.002, 0.01, 0.03]))
-        harness.until(partial(harness[goes].call, "removed"), f"{goes} hears that it was removed")
+        harness.until(partial(harness[goes].call, "removed"), f"{goes} learns that it was removed")
         harness.end_of(goes)
         harness.progress(harness.names, 3)
 
@@ -77,7 +77,7 @@ def kill_the_leader(harness: MembershipHarness) -> None:
 def stop_the_joiner(harness: MembershipHarness) -> None:
     """Pause a joiner before and after it becomes a voter. The others keep serving, and can add another member."""
     harness.newcomer("d")
-    with harness.action("add d, which stands still as soon as it has started"):
+    with harness.action("add d, which is paused as soon as it has started"):
         harness.change(harness.leads(), "add", "d")
         harness["d"].start()
         harness.pause("d")
@@ -85,12 +85,12 @@ def stop_the_joiner(harness: MembershipHarness) -> None:
         harness.hold(STANDSTILL)
         assert not harness[harness.leads()].call("members")["d"]["voter"], "the paused joiner became a voter"
     harness.add("e", asked=harness.others(harness.leads() + "d")[0])
-    with harness.action("d goes on"):
+    with harness.action("d is resumed"):
         harness.resume("d")
         harness["d"].call("begin_clients", **harness.clients)
         harness.until_votes("d")
         harness.progress("d", 3)
-    with harness.action("d stands still, and votes", disturbs=True, member="d"):
+    with harness.action("d is paused while it is a voter", disturbs=True, member="d"):
         harness.pause("d")
         harness.progress("abce", WRITES)
         harness.hold(STANDSTILL)
@@ -117,7 +117,7 @@ def remove_the_stopped(harness: MembershipHarness) -> None:
     new = harness.fresh()
     harness.add(new, asked=harness.leads())
     still, dead, *_ = list(harness.others(harness.leads(), new))
-    with harness.action(f"remove {still}, which stands still", disturbs=True, member=still):
+    with harness.action(f"remove {still}, which is paused", disturbs=True, member=still):
         harness.pause(still)
         harness.gone.add(still)
         harness.change(new, "remove", still)
@@ -136,7 +136,8 @@ def remove_the_stopped(harness: MembershipHarness) -> None:
         harness[dead].start()
         harness.out.add(dead)
         harness.until(
-            lambda: harness[dead].call("removed") or harness[dead].call("measurements")["refusal"], f"{dead} is told"
+            lambda: harness[dead].call("removed") or harness[dead].call("measurements")["refusal"],
+            f"{dead} learns that it was removed or refused",
         )
         why = error_of(harness[dead], "put", key="k/dead", value="by a removed one", timeout=2.0)
         assert why.startswith("IdentityError"), f"a write on the removed member {dead} gave: {why or 'ok'}"

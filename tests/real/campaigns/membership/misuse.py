@@ -23,7 +23,7 @@ from real.campaigns.membership.harness import CALM, CampaignMember, MembershipHa
 from support.member_processes import MemberGone
 from support.waiting import MAX_WAIT
 
-HEAD = ["done", "said", "writes of the group meanwhile", "longest gap, ms"]
+HEAD = ["action", "response", "writes of the group meanwhile", "longest gap, ms"]
 #: The number of writes that each member must complete during a misuse.
 WRITES = 3
 #: The timeout, in seconds, of waits that are not expected to succeed.
@@ -174,7 +174,7 @@ def _change_behind_another(misuse: Misuse) -> None:
         # Or the leader, without answers from its followers, has stepped down, or its thread did not run in time.
         "Unavailable: (no leader|.*starved)",
     )
-    with harness.action("both followers stand still", disturbs=True):
+    with harness.action("both followers are paused", disturbs=True):
         for follower in followers:
             harness.pause(follower)
         misuse.case("a change while another one is under way, in a hurry", "|".join(answers), hurried, serving="abc")
@@ -190,7 +190,7 @@ def majorities(misuse: Misuse) -> None:
     def remove_other() -> str:
         return misuse.change(leader, "remove", other, timeout=MAX_WAIT / 2)
 
-    with harness.action(f"{still} stands still", disturbs=True, member=still):
+    with harness.action(f"{still} is paused", disturbs=True, member=still):
         harness.pause(still)
         misuse.case(
             "remove one of two that answer, of three",
@@ -368,7 +368,7 @@ def found_again(directory: Path) -> list[list[str]]:
                 # The write may have been in flight at its timeout, so try again.
                 return "" if said.startswith("OutcomeUnknown") else said or "ok"
 
-            said = harness.until(refused, "a client of the first is told")
+            said = harness.until(refused, "a client of the first group gets a definite response")
             assert said.startswith(("IdentityError", "Unavailable", "SessionExpired")), said
             rows.append(["a client of the first group writes", said, "", ""])
             one = harness.others(harness.leads())[0]

@@ -62,7 +62,7 @@ def check_failures(
         if failure.error == "OutcomeUnknown":
             disturbed = bool(during(failure.began, failure.at, actions, disturbing=True))
             disturbed = disturbed or any(failure.began <= at <= failure.at for at in elected)
-            assert disturbed, f"unknown, and nothing was done: {failure}"
+            assert disturbed, f"unknown outcome without a disruption: {failure}"
         else:
             own = [action for action in actions if action.member == failure.where]
             excused = failure.where in left or during(failure.began, failure.at, own)
@@ -90,7 +90,7 @@ def longest_gap(times: Iterable[float], actions: Sequence[Action]) -> Gap:
 def check_kept(reports: Iterable[Mapping[str, Any]], holders: Mapping[str, Sequence[Sequence[Any]]], last: int) -> None:
     """Check that each client kept its session and its lock, and that its watch has reached `last`."""
     lost = [report["name"] for report in reports if report["lost"] or not report["held"] or not holders[report["lock"]]]
-    assert not lost, f"{len(lost)} lost their locks: {lost[:9]}"
+    assert not lost, f"{len(lost)} clients lost their locks: {lost[:9]}"
     for report in reports:
         name = report["name"]
         assert report["same session"] and not report["states"].get("EXPIRED"), f"{name} lost its session: {report}"

@@ -15,9 +15,9 @@ from real.campaigns.scale.measurements import ALL, FULL, HEAD, SMALL, Lines
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python tests scale", description=__doc__)
-    parser.add_argument("words", nargs="*", help="only what has all of these in its name")
-    parser.add_argument("--small", action="store_true", help="a few thousand keys, to see that it works")
-    parser.add_argument("--keys", type=int, help="so many keys")
+    parser.add_argument("words", nargs="*", help="run only measurements with all of these words in their names")
+    parser.add_argument("--small", action="store_true", help="use a few thousand keys, as a smoke test")
+    parser.add_argument("--keys", type=int, help="the number of keys")
     options = parser.parse_args()
     scale = SMALL if options.small else FULL
     if options.keys:

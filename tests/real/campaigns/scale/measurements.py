@@ -81,7 +81,7 @@ class Running(ScriptProcess):
             if true(found):
                 return found, time.perf_counter()
             time.sleep(0.05)
-        raise AssertionError(f"not {what} within {LOAD_TIMEOUT:g} s: {found}")
+        raise AssertionError(f"gave up waiting for {what} after {LOAD_TIMEOUT:g} s: {found}")
 
 
 def options_of(scale: Scale, **others: Any) -> dict[str, Any]:
@@ -184,21 +184,21 @@ def taking(place: Path, scale: Scale) -> Lines:
         member.call("begin")
         member.call("write")
         wanted = 100 if scale.keys > 100_000 else 10
-        idle, _ = member.until(lambda found: found["writes"] >= wanted, "written to")
+        idle, _ = member.until(lambda found: found["writes"] >= wanted, "the first writes")
         member.call("stop_writing")
         member.call("begin")
         taken = member.measurements()["taken"]
         begun = time.perf_counter()
         member.call("write")
-        busy, ended = member.until(lambda found: found["taken"] > taken, "a snapshot taken")
+        busy, ended = member.until(lambda found: found["taken"] > taken, "a new snapshot")
         member.call("stop_writing")
     return [
         ("start with it, to serving", f"{started:.1f} s"),
         ("memory of the process", f"{busy['memory'] / 1e6:.0f} MB"),
-        ("the longest turn, before", longest_iteration(idle)),
+        ("the longest loop iteration, before", longest_iteration(idle)),
         ("a write, median and longest, before", f"{ms(idle['median'])}, {ms(idle['latency'])}"),
         (f"until a snapshot is written, from up to {every} writes before", f"{ended - begun:.1f} s"),
-        ("the longest turn, meanwhile", longest_iteration(busy)),
+        ("the longest loop iteration, meanwhile", longest_iteration(busy)),
         ("a garbage collection, the longest", ms(busy["collection"])),
         ("a write, median and longest, meanwhile", f"{ms(busy['median'])}, {ms(busy['latency'])}"),
     ]
@@ -216,7 +216,7 @@ def catching_up(place: Path, scale: Scale) -> Lines:
         first, other = a, b
         for member in (a, b):
             member.wait()
-        found, _ = a.until(lambda found: found["leader"] is not None, "a leader elected")
+        found, _ = a.until(lambda found: found["leader"] is not None, "a leader")
         if found["leader"] == "b":
             first, other = b, a
         first.call("write")
@@ -226,23 +226,23 @@ def catching_up(place: Path, scale: Scale) -> Lines:
         c.wait()
         c.call("begin")
         c.call("watch")
-        installed, at = c.until(lambda found: found["installed"] > 0, "a snapshot installed")
-        told, told_at = c.until(lambda found: found["told"] >= scale.keys, "every key told")
+        installed, at = c.until(lambda found: found["installed"] > 0, "an installed snapshot")
+        told, told_at = c.until(lambda found: found["told"] >= scale.keys, "the watch to deliver every key")
         first.call("stop_writing")
         leading = first.measurements()
-        c.until(lambda found: found["applied"] >= leading["applied"], "caught up")
+        c.until(lambda found: found["applied"] >= leading["applied"], "the member to catch up")
         last = first.measurements()["applied"]
-        c.until(lambda found: found["applied"] >= last, "caught up")
+        c.until(lambda found: found["applied"] >= last, "the member to catch up")
         check_equal([first, other, c])
         assert installed["keys"] >= scale.keys
     return [
         ("a new member, from its process's start to the state installed", f"{at - begun:.1f} s"),
-        ("its longest turn until then", longest_iteration(installed)),
+        ("its longest loop iteration until then", longest_iteration(installed)),
         ("until its watch has heard of every key", f"{told_at - begun:.1f} s"),
-        ("its longest turn until then, watch included", longest_iteration(told)),
+        ("its longest loop iteration until then, watch included", longest_iteration(told)),
         ("its memory", f"{told['memory'] / 1e6:.0f} MB"),
         ("its longest garbage collection", ms(told["collection"])),
-        ("meanwhile the leader's longest turn", longest_iteration(leading)),
+        ("meanwhile the leader's longest loop iteration", longest_iteration(leading)),
         ("and a write there, median and longest", f"{ms(leading['median'])}, {ms(leading['latency'])}"),
     ]
 

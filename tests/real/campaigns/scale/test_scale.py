@@ -61,8 +61,8 @@ def test_a_snapshot_transfer_resumes_after_the_receiver_is_killed(tmp_path: Path
         second = stack.enter_context(Running("c", tmp_path / "c", addresses, options))
         second.wait()
         assert until_it_pulls(tmp_path / "c", 1) > 0, "the transfer restarted from the beginning"
-        found, _ = second.until(lambda found: found["installed"] > 0, "a snapshot installed")
+        found, _ = second.until(lambda found: found["installed"] > 0, "an installed snapshot")
         assert found["keys"] == keys
         assert parts(tmp_path / "c") == {}
-        other, _ = members[0].until(lambda one: one["leader"] is not None, "a leader known")
-        second.until(lambda one: one["applied"] >= other["applied"], "caught up")
+        other, _ = members[0].until(lambda one: one["leader"] is not None, "a leader")
+        second.until(lambda one: one["applied"] >= other["applied"], "the member to catch up")

@@ -17,8 +17,10 @@ from real.campaigns.starved.campaign import HEAD, LOADS, MODES, run
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python tests starved", description=__doc__)
     parser.add_argument("words", nargs="*")
-    parser.add_argument("--seconds", type=float, default=60.0, help="how long each host is busy")
-    parser.add_argument("--turns", type=int, default=5, help="into how many parts that is divided")
+    parser.add_argument("--seconds", type=float, default=60.0, help="how long each load runs")
+    parser.add_argument(
+        "--turns", type=int, default=5, help="the number of busy phases into which --seconds is divided"
+    )
     parser.add_argument("--mode", choices=MODES)
     chosen = parser.parse_args()
     print(table(HEAD, []), flush=True)

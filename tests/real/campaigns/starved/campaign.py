@@ -30,7 +30,7 @@ LOADS = {
     "C keeps the interpreter for 300 ms, again and again": Load(0, 0.3, 0.0),
 }
 MODES = ("process", "thread")
-HEAD = ["member on a", "its host", "minutes", "p50", "p99", "leader changes"]
+HEAD = ["member's mode", "application's load", "minutes", "p50", "p99", "leader changes"]
 
 
 @dataclass(slots=True)

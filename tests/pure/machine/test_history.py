@@ -59,7 +59,7 @@ def test_bytes_are_bounded_old_values_included() -> None:
     for revision in (1, 2, 3):
         history.append(revision, [put("k", revision, bytes(size))])
     assert kept(history, 0) == [1, 2, 3]
-    # A delete keeps the value it deleted alive.
+    # The deleted value counts towards the byte limit.
     history.append(4, [("k", put("k", 3, bytes(size))[2], None)])
     assert kept(history, history.compacted) == [2, 3, 4]
     history.append(5, [put("k", 5, bytes(10 * size))])
@@ -176,7 +176,7 @@ def compare_beside(seed: int) -> None:
     assert told(difference, rng.randrange(1, 5)) == wanted
 
 
-def test_a_diverged_member_reports_every_difference_without_going_back() -> None:
+def test_a_diverged_member_reports_every_difference_without_lowering_the_revision() -> None:
     for seed in seeds(25):
         diverge(seed)
 
@@ -258,7 +258,7 @@ def test_the_initial_events_of_a_watch_are_the_current_state() -> None:
 
 
 def test_several_threads_may_consume_the_initial_events() -> None:
-    """One thread is interrupted in Python code, here in the hash of a key, and another one continues."""
+    """Simulates a thread switch: a key's `__hash__` advances the same iterator."""
     readers, found = [], []
 
     class Key(str):

@@ -106,7 +106,7 @@ def test_listing_sessions_needs_read_access_to_all_keys():
 
 
 @pytest.mark.parametrize(("scheme", "check", "mark"), [("etcd", "group", "wrong"), ("tcp", "settings", "ok")])
-def test_doctor_prefers_a_data_directory_only_to_the_endpoints_of_members(scheme, check, mark, tmp_path, monkeypatch):
+def test_doctor_prefers_the_data_directory_to_tcp_endpoints_but_not_to_etcd(scheme, check, mark, tmp_path, monkeypatch):
     monkeypatch.setattr(in_process, "_START_SECONDS", 0.1)
     variables = {"COORD_ENDPOINTS": f"{scheme}://127.0.0.1:{free_port()}", "COORD_DATA_DIR": str(tmp_path)}
     first = json.loads(run("doctor", "--seconds", "0.05", "-o", "json", **variables).stdout)["findings"][0]

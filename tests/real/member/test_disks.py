@@ -1,4 +1,7 @@
-"""A member whose disk is full, read-only or wiped raises a clear error, and the rest of the group continues."""
+"""A member whose disk is full, read-only or wiped raises a clear error, and the rest of the group continues.
+
+The last tests cover restarts without a disk, duplicate names and differing lists of peers.
+"""
 
 from __future__ import annotations
 
@@ -90,7 +93,7 @@ def refused(node: coord.Node) -> str:
             return str(error)
         except coord.Unavailable:
             return ""
-        raise AssertionError("a member with another disk took part")
+        raise AssertionError("the group accepted a write from a member that it should refuse")
 
     text: str = until(ask, "refused by the group")
     return text

@@ -44,7 +44,7 @@ def test_eight_workers_start_one_helper_at_boot_and_one_at_a_takeover(directory,
         return worker._backend._host.member is not None
 
     monkeypatch.setattr(Helper, "load", counted_load)
-    # A check of the lock can make a helper lose it by chance, so check without locking.
+    # `is_locked` briefly takes the directory's lock, which can make a starting helper fail to get it.
     monkeypatch.setattr(host, "is_locked", lambda path: any(not helper._over.is_set() for helper in helpers))
     with ThreadPoolExecutor(8) as pool:
         workers = sorted(pool.map(open_worker, [f"{directory}/new"] * 8), key=owns_helper)

@@ -212,7 +212,7 @@ def test_a_failure_is_recorded_without_a_traceback_that_does_not_fit():
         assert job.run().outcome == "resting"
 
 
-def test_a_withdrawn_canary_affects_neither_the_alert_nor_a_missed_run(site):
+def test_a_withdrawn_timetable_affects_neither_the_summary_nor_a_missed_run(site):
     site.declare("0 2 * * *", on="a")
     site.group.run(5)
     site.declare("0 5 * * *", on="b")
@@ -240,7 +240,10 @@ def test_operations_under_faults(deploy, seed):
 
 
 class _Faults:
-    """Performs random operations, each with a fault at a random moment. A job's thread cannot fail a test by itself."""
+    """Performs random operations, each with a fault at a random moment.
+
+    Jobs record overlaps for `run` to check, because an assertion in a job would not fail the test.
+    """
 
     def __init__(self, site, rng):
         self.site, self.group, self.rng = site, site.group, rng

@@ -20,7 +20,7 @@ def test_owners_returns_within_its_timeout():
         assert deployment.now - started == pytest.approx(0.05, abs=0.005)
 
 
-def test_close_logs_each_stuck_function_with_the_whole_wait(caplog):
+def test_close_logs_each_stuck_function_with_the_total_time_waited(caplog):
     with Deployment(count=3, members=1, stop_timeout=2) as deployment:
         (worker,) = deployment.start(1, linger=lambda item: 10)
         results = []

@@ -16,10 +16,12 @@ from pathlib import Path
 from support.checkout import ported_files
 
 #: The README's entry point, the tests that depend most on the system, and the smoke tests of all other entry points.
-_SELECTED = "from_env or ported or fork or test_lock_interrupts or test_asyncio or test_constructors or smoke"
+_CONFORMANCE = ["from_env", "fork", "test_lock_interrupts", "test_asyncio", "test_constructors", "smoke"]
+_PORTED = ported_files()
+_SELECTED = " or ".join([*_CONFORMANCE, *(Path(file).name for file in _PORTED)])
 #: tox.ini explains these options.
 _PLUGINS = ["--disable-plugin-autoload", "-p", "xdist", "-p", "coord.testing.plugin"]
-_DEFAULT = [*_PLUGINS, "-n", "2", "-k", _SELECTED, "tests/real/conformance", *ported_files()]
+_DEFAULT = [*_PLUGINS, "-n", "2", "-k", _SELECTED, "tests/real/conformance", *_PORTED]
 #: The form of TMPDIR on macOS, where /var is a symbolic link to /private/var.
 _MACOS_TMPDIR = f"/var/folders/xx/{'x' * 30}/T"
 

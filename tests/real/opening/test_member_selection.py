@@ -7,7 +7,7 @@ import random
 import pytest
 
 from coord._backends.host import Host, HostSelector
-from coord._client.remote.member_selector import BACKOFF_MAX
+from coord._client.remote.member_selector import BACKOFF_MAX, WELCOME_TIMEOUT
 from support.waiting import MAX_WAIT
 
 HERE, OTHER, THIRD = "ipc:///a/attach.sock", "tcp://127.0.0.1:1", "tcp://127.0.0.1:2"
@@ -86,8 +86,8 @@ def test_a_response_from_a_remote_member_does_not_end_the_search(selector: HostS
         selector.poll(float(second))
         selector.stop_search(float(second))
         assert not selector.settled
-        assert selector.deadline() < second + MAX_WAIT + BACKOFF_MAX
-    assert HERE in dialled_within(selector, 20.0, MAX_WAIT + BACKOFF_MAX + 1)
+        assert selector.deadline() < second + WELCOME_TIMEOUT + BACKOFF_MAX
+    assert HERE in dialled_within(selector, 20.0, WELCOME_TIMEOUT + BACKOFF_MAX + 1)
 
 
 def test_all_members_are_tried_if_the_remote_member_has_no_quorum(selector: HostSelector) -> None:

@@ -30,7 +30,7 @@ def test_possible_final_values_are_accepted(history: History, found: list[object
         ({}, "acknowledged at 5, found 0"),
         ({"k": ["one", 4]}, "acknowledged at 5, found 4"),
         ({"k": ["two", 5]}, "'two'"),
-        ({"k": ["three", 7]}, "said to have had no effect"),
+        ({"k": ["three", 7]}, "reported to have had no effect"),
         ({"k": ["four", 7]}, "never written"),
         ({"k": ["one", 5], "other": [1, 8]}, "other"),
     ],

@@ -67,7 +67,7 @@ def test_django_and_asgiref_without_their_private_names(tmp_path):
 @pytest.mark.skipif(sys.version_info < (3, 11), reason="platform: tooz needs Python 3.11")
 def test_tooz():
     # In a subprocess, because tooz imports eventlet, which then warns at every fork.
-    command = [sys.executable, "-c", "; check_tooz()"]
+    command = [sys.executable, "-c", "from real.contrib.test_library_internals import check_tooz; check_tooz()"]
     environment = {**os.environ, "PYTHONPATH": search_path()}
     done = subprocess.run(command, capture_output=True, text=True, env=environment, check=False)
     assert done.returncode == 0, done.stderr

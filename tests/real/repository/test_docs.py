@@ -57,9 +57,9 @@ idle
 }
 #: Pages whose code needs extra setup, and the module that tests each of them.
 ELSEWHERE = {
-    "daemon": "health/test_daemon_guide.py",
+    "daemon": "health/daemon_programs.py",
     "fixed-machines": "contrib/machines.py",
-    "deployment": "repository/test_deployment_guide.py",
+    "deployment": "repository/deployment_commands.py",
     "etcd": "etcd/test_limits.py",
     "fencing": "fencing/test_guards.py",
     "leader-recipes": "repository/test_leader_recipes.py",

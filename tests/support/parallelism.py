@@ -64,6 +64,8 @@ def pytest_xdist_auto_num_workers(config: pytest.Config) -> int | None:
         return None
     if config.getoption("depth") == "quick":  # mostly CPU-bound, and each worker has to collect the tests
         return (os.cpu_count() or 1) + 1
+    if config.getoption("depth") == "rest":  # CI runs another environment beside it, and waiting tests poll
+        return 5 * (os.cpu_count() or 1) // 2
     return 3 * (os.cpu_count() or 1)
 
 

@@ -36,7 +36,7 @@ if TYPE_CHECKING or not is_command():
     from coord.public import __all__ as __all__
 
     if not TYPE_CHECKING:  # a type checker would accept every name
-        from coord._features.guesses import package_hint as _package_hint
+        from coord._features.usage.guesses import package_hint as _package_hint
 
         def __getattr__(name):
             try:

@@ -6,7 +6,7 @@ from coord._client.watches import Event, Watch
 from coord._consensus.security.keys import Keys
 from coord._features.calls.config_writes import Entry
 from coord._features.calls.status import LeaderChange, Member, Status
-from coord._features.config_map import ABSENT, ConfigMap, Transaction
+from coord._features.config.config_map import ABSENT, ConfigMap, Transaction
 from coord._features.coordinator import Coordinator
 from coord._features.elections.election import Election
 from coord._features.elections.leadership import Leader, Leadership, Observation

@@ -11,9 +11,9 @@ from coord._client.loop import Loop
 from coord._client.view import GroupView
 from coord._features import finishing
 from coord._features.calls.caller import Caller
-from coord._features.elections import mistakes
 from coord._features.hung_callbacks import check_callbacks
 from coord._features.locks import closing
+from coord._features.usage import election_mistakes as mistakes
 from coord._platform import forks
 from coord._process import shutdown
 from coord._process.coordinators.lifecycle import Runs

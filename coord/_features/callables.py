@@ -18,7 +18,7 @@ from inspect import Parameter, Signature, isawaitable, signature, unwrap
 from types import MethodType
 from typing import Any
 
-from coord._features import misuse
+from coord._features.usage import misuse
 from coord._platform.callbacks import check_callable, check_result, check_sync, implementation, is_async, name_of
 
 if sys.version_info >= (3, 14):

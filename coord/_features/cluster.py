@@ -14,7 +14,7 @@ from coord._consensus.machine.sessions import ending_key
 from coord._consensus.raft.membership import ADD, DEMOTE, PROMOTE, REMOVE, REPLACE, is_name
 from coord._features.calls.caller import Caller, HasCaller, caller_of
 from coord._features.calls.status import LeaderChange, Member
-from coord._features.config_map import ConfigMap
+from coord._features.config.config_map import ConfigMap
 from coord._features.jobs.records import not_marked_warning
 from coord._platform.logs import Log
 from coord._records.job_keys import ENDED_SECONDS, ended_paths

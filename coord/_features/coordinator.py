@@ -11,14 +11,12 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, NoReturn, TypeVar, overload
 
 from coord._durations import in_seconds
-from coord._features import guesses, misuse
 from coord._features import register as registers
 from coord._features.backend import Backend
 from coord._features.calls.caller import Caller
 from coord._features.calls.status import Status
-from coord._features.checks import timeout_seconds
 from coord._features.cluster import Cluster
-from coord._features.config_map import ConfigMap
+from coord._features.config.config_map import ConfigMap
 from coord._features.elections import decorators as elections
 from coord._features.elections.election import Election, LeaderHook
 from coord._features.jobs import once as jobs
@@ -40,6 +38,8 @@ from coord._features.transactions.registry import Transactions
 from coord._features.transactions.retry import run_transaction
 from coord._features.transactions.three_phase import ThreePhaseTransaction
 from coord._features.transactions.transaction import DistributedTransaction
+from coord._features.usage import guesses, misuse
+from coord._features.usage.arguments import timeout_seconds
 from coord._features.work import Wrapper, add_wrapper
 from coord._platform import forks
 from coord._process import server

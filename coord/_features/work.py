@@ -16,10 +16,10 @@ from inspect import isasyncgenfunction, isawaitable, isgeneratorfunction, unwrap
 from types import TracebackType
 from typing import Any, TypeVar
 
-from coord._features import misuse
 from coord._features.callables import signature_of
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.locks.held_work import NotStarted
+from coord._features.usage import misuse
 from coord._platform import logs
 from coord._platform.callbacks import check_ignored, discard, implementation, is_async, name_of
 from coord._platform.threads import is_awaited

@@ -11,7 +11,7 @@ from contextlib import suppress
 
 from coord._client.loop import Loop
 from coord._features.calls.caller import Caller, CallerVar
-from coord._features.config_map import ConfigMap
+from coord._features.config.config_map import ConfigMap
 from coord._features.elections.leadership import Leadership
 from coord._features.jobs.stacks import describe, traceback_of
 from coord._features.locks.hold import request_of

@@ -14,10 +14,14 @@ from types import ModuleType
 
 #: New paths by old path, both relative to `coord`. An entry also covers its submodules, and the longest match wins.
 MOVED = {
+    # 0.8.0: the modules that its pickles name
+    "_features.guesses": "_features.usage.guesses",
     # 0.2.0
     "api": "_features",
     "api.blocks": "_features.locks.blocks",
     "api.candidate": "_features.elections.candidate",
+    "api.checks": "_features.usage.arguments",
+    "api.config_map": "_features.config.config_map",
     "api.election": "_features.elections.election",
     "api.election_term": "_features.elections.term",
     "api.hold": "_features.locks.hold",
@@ -33,11 +37,12 @@ MOVED = {
     "api.schedule_job": "_features.jobs.definition",
     "api.schedule_rules": "_features.jobs.plan",
     "api.schedule_timer": "_features.jobs.timer",
+    "api.watching": "_features.config.watching",
     "backup": "_backends.backup",
     "calls": "_features.calls",
     "calls.lifecycle": "_process.coordinators.lifecycle",
     "cli.control": "cli.flags",
-    "cli.json_values": "_features.settings.json_values",
+    "cli.json_values": "_features.config.json_values",
     "cli.remote": "cli.in_process",
     "control": "_backends.control",
     "engine": "_client",

@@ -16,15 +16,15 @@ from coord._consensus.machine.replies import OK
 from coord._consensus.machine.values import Value, decode_value
 from coord._consensus.wire.client_messages import QueryResponse
 from coord._durations import in_seconds
-from coord._features import config_map as maps
-from coord._features import guesses, misuse
 from coord._features.calls import config_writes as writes
 from coord._features.calls import steps
 from coord._features.calls.config_writes import Entry
 from coord._features.calls.local_view import LocalView
 from coord._features.calls.remote_view import RemoteView, record_of
+from coord._features.config import config_map as maps
+from coord._features.config.watching import open_watch
 from coord._features.signatures import T
-from coord._features.watching import open_watch
+from coord._features.usage import guesses, misuse
 from coord._platform.event_loops import TaskWaiter
 from coord.aio.bridge import Bridge, HasBridge, bridge_of
 from coord.aio.changes import ConfigChanges

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Any, Literal, NoReturn, TypeVar, overload
 from coord._consensus.machine.values import Value
 from coord._durations import in_seconds
 from coord._features import coordinator as coordinators
-from coord._features import guesses
 from coord._features.callables import Name
 from coord._features.calls.local_view import LocalView
 from coord._features.calls.status import Member, Status
@@ -21,6 +20,7 @@ from coord._features.jobs.sets.definition import SetDefinition
 from coord._features.locks import closing
 from coord._features.signatures import AsyncDecorator, AsyncLeaderDecorator
 from coord._features.transactions import three_phase
+from coord._features.usage import guesses
 from coord._features.work import Wrapper
 from coord._platform.callbacks import is_async, name_of
 from coord._platform.clock import clock

@@ -8,8 +8,8 @@ from datetime import timedelta
 from functools import partial
 from typing import Any
 
-from coord._features import guesses
 from coord._features.recipes import barrier, counter, party
+from coord._features.usage import guesses
 from coord.aio.bridge import Bridge
 from coord.aio.subscription import AsyncFeed, Subscription
 from coord.errors import CoordError, OutcomeUnknown

@@ -15,11 +15,11 @@ from functools import partial
 from typing import Any, Generic, Literal, TypeVar
 
 from coord._consensus.machine.values import Value
-from coord._features import guesses
 from coord._features.transactions import registry, three_phase, transaction
 from coord._features.transactions.participants.adapt import Mode, adapt
 from coord._features.transactions.participants.base import Participant
 from coord._features.transactions.records import TransactionStatus
+from coord._features.usage import guesses
 from coord._platform.callbacks import check_callable
 from coord._platform.logs import Log
 from coord.aio.bridge import Bridge

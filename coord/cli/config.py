@@ -9,7 +9,7 @@ from typing import Any
 from coord._backends.control.client import LIST_SECONDS, ControlClient, Unreachable
 from coord._backends.control.errors import FAILED, OK, TIMEOUT, USAGE, CommandError
 from coord._consensus.machine.values import encode_value
-from coord._features.settings.json_values import from_json, type_name
+from coord._features.config.json_values import from_json, type_name
 from coord._platform.clock import clock
 from coord._platform.strings import decode
 from coord.cli.export_file import FILE_BYTES_MAX

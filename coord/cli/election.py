@@ -10,9 +10,9 @@ from coord._backends.control.client import LIST_SECONDS, ControlClient
 from coord._backends.control.errors import TIMEOUT, USAGE, CommandError
 from coord._consensus.machine.commands import OWNER_BYTES_MAX
 from coord._consensus.wire.owner_names import shown
-from coord._features.checks import check_name
 from coord._features.elections.transfers.listing import ElectionRow
 from coord._features.elections.transfers.operation import NoAnswer, transfer
+from coord._features.usage.arguments import check_name
 from coord._platform.strings import printable
 from coord._records.election_transfer import WAIT_SECONDS_MAX
 from coord._records.names import ELECTION_NAME_BYTES_MAX

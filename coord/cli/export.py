@@ -12,8 +12,8 @@ from coord._backends.control.client import LIST_SECONDS, ControlClient
 from coord._backends.control.errors import FAILED, OK, USAGE, CommandError
 from coord._consensus.machine.limits import RECORD_OVERHEAD_BYTES
 from coord._consensus.machine.values import decode_value
-from coord._features.settings.json_values import to_json
-from coord._features.settings.store import Setting
+from coord._features.config.json_values import to_json
+from coord._features.config.settings import Setting
 from coord.cli.config import check_release, warn_about_type
 from coord.cli.export_file import FILE_BYTES_MAX, KEYS_MAX, format_file, parse_file
 from coord.cli.flags import add_node_arguments, add_timeout

@@ -16,13 +16,13 @@ from datetime import datetime
 from functools import partial
 
 from coord._backends.control.errors import FAILED, OK, USAGE, CommandError
-from coord._features.checks import NAME_BYTES_MAX, check_name
 from coord._features.dashboard.job_rows import item_row
 from coord._features.jobs import operations
 from coord._features.jobs.listing import find_job, list_jobs
 from coord._features.jobs.records import DONE, PAUSED, RAN, RUNNING
 from coord._features.jobs.store import JobStore
 from coord._features.jobs.triggers import trigger
+from coord._features.usage.arguments import NAME_BYTES_MAX, check_name
 from coord._platform.strings import printable
 from coord._platform.time_text import parse_time
 from coord._platform.users import current_user

@@ -13,11 +13,11 @@ from functools import partial
 
 from coord._backends.control.client import ControlClient, Unreachable
 from coord._backends.control.errors import FAILED, NO_QUORUM, OK, TIMEOUT, USAGE, CommandError
-from coord._features.checks import NAME_BYTES_MAX, check_name
 from coord._features.jobs import rules
 from coord._features.jobs.recorder import RunRecorder
 from coord._features.jobs.records import DONE, GIVEN_UP, PAUSED, RAN, RESTING, RETRY_SECONDS, check_key, timestamp
 from coord._features.jobs.rules import Period
+from coord._features.usage.arguments import NAME_BYTES_MAX, check_name
 from coord._records.names import job_lock
 from coord.cli.child import Child, Signals, find
 from coord.cli.flags import add_node_arguments, seconds

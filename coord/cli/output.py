@@ -15,7 +15,7 @@ from datetime import datetime, timezone
 from typing import TYPE_CHECKING, Any, TextIO
 
 from coord._backends.control.errors import OK
-from coord._features.settings.json_values import to_json
+from coord._features.config.json_values import to_json
 from coord._platform.strings import printable as printable
 from coord._platform.strings import printable_lines
 from coord._platform.terminals import DUMB, terminal_type
@@ -44,7 +44,7 @@ def complain(text: object) -> None:
 
 
 def print_json(value: object) -> None:
-    """Print one line of JSON; see `coord._features.settings.json_values`."""
+    """Print one line of JSON; see `coord._features.config.json_values`."""
     print(to_json(value, ascii_only=needs_ascii()), flush=True)
 
 

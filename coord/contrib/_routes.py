@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from coord._features import misuse
+from coord._features.usage import misuse
 from coord._platform.modules import imported
 
 #: The deepest nesting of middleware and routers that is followed. A proxy can have an endless chain.

@@ -26,11 +26,11 @@ from celery.utils.log import get_logger
 
 import coord.aio
 from coord._consensus.machine.commands import KEY_BYTES_MAX
-from coord._features import misuse
 from coord._features.calls.caller import caller_of
 from coord._features.coordinator import Coordinator
 from coord._features.elections.election import Election, current_leadership
 from coord._features.elections.leadership import Leadership
+from coord._features.usage import misuse
 from coord.contrib._plugin import Handle, restartable, serve_in_background
 from coord.errors import CoordError, LeadershipLost, QuotaExceeded
 

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any
 
 from flask import Blueprint, current_app, request
 
-from coord._features import misuse
 from coord._features.calls.caller import caller_of
+from coord._features.usage import misuse
 from coord._platform import forks
 from coord._process import frameworks, server
 from coord.contrib._mount import PAGES, REFUSED, Mount, check_authorize, routed, user_in

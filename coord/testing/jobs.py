@@ -8,7 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from coord._features.calls.caller import Caller, caller_of
-from coord._features.config_map import ConfigMap
+from coord._features.config.config_map import ConfigMap
 from coord._features.coordinator import Coordinator
 from coord._features.jobs.controls import RUN_TRIGGERED
 from coord._features.jobs.definition import DECLARED, Schedule

@@ -36,11 +36,11 @@ from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.wire.owner_names import shown
 from coord._features.calls.caller import Caller
 from coord._features.calls.steps import WaitStep
-from coord._features.checks import check_name
 from coord._features.elections.leadership import encode
 from coord._features.elections.transfers.responder import CANNOT_CAMPAIGN, IS_STOPPING, Incumbent, answer_transfers
 from coord._features.locks.hold import Hold, end_of, reason_of, release_to, request_of, withdraw_or_release
 from coord._features.locks.lock import Acquisition, Lock, gate_notice
+from coord._features.usage.arguments import check_name
 from coord._member.lease_file import LeaseFile
 from coord._platform.clock import clock
 from coord._platform.descriptors import owned_socket_pair

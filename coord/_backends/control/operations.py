@@ -28,16 +28,16 @@ from coord._features.calls.config_writes import Entry, outcome
 from coord._features.calls.member_view import MemberView
 from coord._features.calls.remote_view import RemoteView
 from coord._features.calls.revocation import revoke
-from coord._features.checks import NAME_BYTES_MAX, check_name
 from coord._features.cluster import end_session
+from coord._features.config.settings import Setting, read_settings, write_settings
 from coord._features.elections.transfers.listing import list_elections
 from coord._features.jobs import records as job_records
 from coord._features.jobs.cleanup import commit_start
 from coord._features.jobs.invocation import count
 from coord._features.jobs.rules import Period, Put, Update
 from coord._features.jobs.store import CoordinatorStore
-from coord._features.settings.store import Setting, read_settings, write_settings
 from coord._features.transactions.records import TransactionRecords, TransactionStatus
+from coord._features.usage.arguments import NAME_BYTES_MAX, check_name
 from coord._member.replica import Replica
 from coord._platform.gil import yield_gil
 from coord._records.names import job_lock

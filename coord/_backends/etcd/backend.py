@@ -21,7 +21,7 @@ from coord._client.loop import Loop
 from coord._client.view import GroupView
 from coord._features.calls.config_writes import Entry
 from coord._features.calls.status import Status
-from coord._features.config_map import ConfigMap, check_prefix
+from coord._features.config.config_map import ConfigMap, check_prefix
 from coord.errors import Unavailable, Unsupported
 from coord.health import PROBE_SECONDS, Health
 from coord.metrics.families import Sample

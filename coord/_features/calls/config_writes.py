@@ -1,6 +1,6 @@
 """Builds the command arguments for config writes and interprets the replies.
 
-`coord._features.config_map` and `coord.aio` send the commands, and `coord._consensus.machine` applies them.
+`coord._features.config.config_map` and `coord.aio` send the commands, and `coord._consensus.machine` applies them.
 """
 
 from __future__ import annotations

@@ -15,12 +15,11 @@ from functools import partial
 
 from coord._client.lock_request import LockRequest
 from coord._client.loop import Loop
-from coord._features import misuse
 from coord._features.callables import ignoring_arguments
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.calls.losses import call_for, report_loss
 from coord._features.calls.transferred import record_transfer
-from coord._features.elections import mistakes, redeclared
+from coord._features.elections import redeclared
 from coord._features.elections.campaign import Campaign, Owner, Wording
 from coord._features.elections.hooks import Hook, HookKind, Hooks
 from coord._features.elections.leadership import Leadership, calls_of, encode
@@ -31,7 +30,9 @@ from coord._features.elections.transfers.responder import CANNOT_CAMPAIGN, IS_ST
 from coord._features.locks.closing import check_acquire, keep_for_calls
 from coord._features.locks.hold import request_of
 from coord._features.locks.lock import lock_delay
-from coord._features.reserved_names import warn_if_reserved
+from coord._features.usage import election_mistakes as mistakes
+from coord._features.usage import misuse
+from coord._features.usage.reserved_names import warn_if_reserved
 from coord._platform import forks
 from coord._platform.logs import Log
 from coord._platform.statements import contextmanager_with_backstop

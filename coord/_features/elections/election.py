@@ -13,7 +13,6 @@ from coord._client.loop import Loop
 from coord._consensus.machine.commands import OWNER_BYTES_MAX
 from coord._features.calls.caller import Caller, HasCaller, caller_of
 from coord._features.calls.losses import CURRENT_RUN, report_loss, report_loss_hook
-from coord._features.checks import FOREVER, check_name, check_number, check_ttl, timeout_seconds
 from coord._features.elections import endings
 from coord._features.elections.candidate import (
     Candidate,
@@ -31,6 +30,7 @@ from coord._features.elections.term import Cause, Term
 from coord._features.locks.held_work import report_leader_check, working_under
 from coord._features.locks.hold import why_not_held
 from coord._features.locks.lock import check_delay, gate_notice
+from coord._features.usage.arguments import FOREVER, check_name, check_number, check_ttl, timeout_seconds
 from coord._platform.callbacks import check_result, check_sync
 from coord._platform.logs import Log
 from coord._platform.scopes import Scope

@@ -16,7 +16,7 @@ from coord._consensus.machine.lock_table import HoldRecord
 from coord._consensus.storage import liveness
 from coord._consensus.wire.owner_names import shown
 from coord._features.calls.caller import Caller
-from coord._features.checks import check_name
+from coord._features.usage.arguments import check_name
 from coord._platform import process_locks
 from coord._records.names import ELECTION, ELECTION_NAME_BYTES_MAX, election_lock
 from coord.transports.address import Address

@@ -14,7 +14,6 @@ from typing import Any, NamedTuple
 from coord._client.remote.engine import Remote
 from coord._consensus.machine.values import encode_value
 from coord._features.calls.caller import Caller
-from coord._features.checks import FOREVER, timeout_seconds
 from coord._features.jobs.records import DONE, RUNNING
 from coord._features.jobs.resumption import NewLocks, awaits_survivor
 from coord._features.jobs.rules import Period
@@ -22,6 +21,7 @@ from coord._features.jobs.store import CoordinatorStore
 from coord._features.locks.held_work import is_inside_work
 from coord._features.locks.hold import Hold, end_of
 from coord._features.locks.lock import Lock, abandon, gate_notice
+from coord._features.usage.arguments import FOREVER, timeout_seconds
 from coord._member.replica import Replica
 from coord._platform.logs import Log
 from coord._records.job_state import read_run

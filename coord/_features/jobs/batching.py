@@ -11,7 +11,7 @@ from coord._client.loop import Loop
 from coord._consensus.machine import commands, replies
 from coord._features.calls.caller import Caller
 from coord._features.calls.config_writes import outcome
-from coord._features.config_map import Transaction, changes_of
+from coord._features.config.config_map import Transaction, changes_of
 from coord._platform.threads import copy_error
 from coord.errors import CoordError
 

@@ -14,7 +14,7 @@ from coord._consensus.machine.job_selection import SAMPLE, SAMPLE_MAX
 from coord._consensus.machine.records import KeyRecord
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.calls.config_writes import Entry, entry_of
-from coord._features.config_map import ConfigMap
+from coord._features.config.config_map import ConfigMap
 from coord._features.jobs import rules
 from coord._features.jobs.records import NEWEST, RECORDS, RETRY_DELAYS, job_of, record_path
 from coord._features.jobs.rules import Period

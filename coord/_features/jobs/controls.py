@@ -13,11 +13,11 @@ from typing import Any
 from coord._durations import in_seconds
 from coord._features.callables import Name
 from coord._features.calls.caller import Caller, CallerVar
-from coord._features.checks import NAME_BYTES_MAX, check_name, timeout_seconds
-from coord._features.config_map import ConfigMap
+from coord._features.config.config_map import ConfigMap
 from coord._features.jobs import operations, successes, triggers
 from coord._features.jobs.records import DONE, RAN, JobRun, check_due, timestamp
 from coord._features.jobs.store import CoordinatorStore
+from coord._features.usage.arguments import NAME_BYTES_MAX, check_name, timeout_seconds
 from coord._records.names import shown_job
 from coord._records.timetable import Timetable
 from coord.errors import CoordError

@@ -12,13 +12,13 @@ from zoneinfo import ZoneInfo
 from coord._durations import in_seconds
 from coord._features.callables import Decorated
 from coord._features.calls.caller import Caller, CallerVar
-from coord._features.checks import NAME_BYTES_MAX, check_name
-from coord._features.config_map import ConfigMap
+from coord._features.config.config_map import ConfigMap
 from coord._features.jobs import plan as rules
 from coord._features.jobs.once import JobSettings
 from coord._features.jobs.records import DONE, NEWEST, RAN, JobRun, check_due, check_duration, check_flag, record_path
 from coord._features.jobs.rules import Put, Update
 from coord._features.jobs.store import CoordinatorStore
+from coord._features.usage.arguments import NAME_BYTES_MAX, check_name
 from coord._platform.callbacks import check_result
 from coord._platform.logs import Log
 from coord._records.job_summary import summarize

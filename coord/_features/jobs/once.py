@@ -28,7 +28,6 @@ from coord._features.callables import Decorated, Name
 from coord._features.calls import lost_terms
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.calls.losses import report_skip
-from coord._features.checks import NAME_BYTES_MAX, check_name, check_number, timeout_seconds
 from coord._features.jobs.controls import JobControls
 from coord._features.jobs.invocation import JobInvocation, count, declare
 from coord._features.jobs.key_history import KeyHistory
@@ -53,8 +52,9 @@ from coord._features.jobs.rules import Period
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.locks.held_work import working_under
 from coord._features.locks.lock import Lock, check_delay, labelled, publishing
-from coord._features.reserved_names import warn_if_reserved
 from coord._features.signatures import JobParameters, JobResult, P, T
+from coord._features.usage.arguments import NAME_BYTES_MAX, check_name, check_number, timeout_seconds
+from coord._features.usage.reserved_names import warn_if_reserved
 from coord._platform.callbacks import check_result, check_sync
 from coord._platform.logs import Log
 from coord._records.job_summary import summarize
@@ -66,7 +66,7 @@ if TYPE_CHECKING:
     from typing_extensions import Unpack
 
     from coord._features import signatures as types
-    from coord._features.config_map import ConfigMap
+    from coord._features.config.config_map import ConfigMap
     from coord._features.locks.hold import Hold
 
 _log = Log("coord.jobs")

@@ -21,7 +21,7 @@ from coord._consensus.machine.values import encode_value
 from coord._consensus.wire.owner_names import shown
 from coord._features.calls.caller import Caller
 from coord._features.calls.config_writes import outcome
-from coord._features.followed import DENIED_SECONDS, RETRY_SECONDS, Backoff, value_of
+from coord._features.config.followed import DENIED_SECONDS, RETRY_SECONDS, Backoff, value_of
 from coord._features.jobs.definition import Schedule
 from coord._features.jobs.order import NO_PENALTY, RECYCLING_PENALTY, Place
 from coord._platform.logs import Log

@@ -10,7 +10,7 @@ from typing import Any
 
 from coord._consensus.machine.job_usage import NEWEST as NEWEST
 from coord._consensus.machine.job_usage import RETRY_DELAYS as RETRY_DELAYS
-from coord._features import misuse
+from coord._features.usage import misuse
 from coord._platform.strings import plain
 from coord._records.job_summary import DONE as DONE
 from coord._records.job_summary import FAILED as FAILED

@@ -11,7 +11,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from coord._features.callables import Decorated
-from coord._features.checks import NAME_BYTES_MAX, check_name
 from coord._features.jobs.controls import SCHEDULE_NAMES
 from coord._features.jobs.definition import DECLARED, Schedule
 from coord._features.jobs.invocation import JOB_NAMES
@@ -19,6 +18,7 @@ from coord._features.jobs.once import JobDecorator, execute
 from coord._features.jobs.records import JobRun, check_flag
 from coord._features.jobs.sets.definition import SETS, SetDefinition
 from coord._features.jobs.timer import TIMER, refresh
+from coord._features.usage.arguments import NAME_BYTES_MAX, check_name
 from coord._platform.logs import Log
 from coord.errors import ConfigurationError
 

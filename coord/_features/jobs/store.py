@@ -15,7 +15,7 @@ from coord._consensus.machine.job_selection import RECENT
 from coord._features.calls.caller import Caller
 from coord._features.calls.config_writes import Entry, entry_of
 from coord._features.calls.revocation import revoke
-from coord._features.config_map import ConfigMap, Transaction
+from coord._features.config.config_map import ConfigMap, Transaction
 from coord._features.jobs.cleanup import commit_start, only_host
 from coord._features.jobs.rules import Period, Update
 from coord._features.jobs.selection import select_records

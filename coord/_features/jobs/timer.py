@@ -22,7 +22,7 @@ from functools import partial
 from coord._client.loop import Loop
 from coord._consensus.machine.records import KeyRecord
 from coord._features.calls.caller import Caller, CallerVar
-from coord._features.followed import Followed, value_of
+from coord._features.config.followed import Followed, value_of
 from coord._features.jobs.batching import Batcher
 from coord._features.jobs.check import Finding, ScheduleCheck, Step
 from coord._features.jobs.crowding import has_room, longest_wait

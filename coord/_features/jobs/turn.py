@@ -15,7 +15,7 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from coord._client.loop import Loop
-from coord._features.followed import Followed, value_of
+from coord._features.config.followed import Followed, value_of
 from coord._features.jobs.check import STUCK_MAX, Finding, PastRuns, ReportFilter, ScheduleCheck, Step
 from coord._features.jobs.definition import Schedule
 from coord._features.jobs.order import NO_PENALTY, RECYCLING_PENALTY, Place

@@ -25,7 +25,6 @@ from coord._consensus.machine import commands
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.wire.owner_names import shown
 from coord._durations import in_seconds
-from coord._features import guesses, misuse
 from coord._features.callables import Decorated, Name
 from coord._features.calls import lost_terms
 from coord._features.calls.caller import Caller, CallerVar, HasCaller, caller_of
@@ -33,7 +32,6 @@ from coord._features.calls.inline_caller import send_acquire
 from coord._features.calls.losses import report_loss, report_skip
 from coord._features.calls.recall import facts_in_use
 from coord._features.calls.steps import W, WaitStep, run
-from coord._features.checks import FOREVER, check_name, check_number, check_ttl, timeout_seconds
 from coord._features.locks import blocks, closing
 from coord._features.locks.held_work import guarded
 from coord._features.locks.hold import (
@@ -50,8 +48,10 @@ from coord._features.locks.hold import (
     withdraw_or_release,
 )
 from coord._features.locks.hold import Hold as Hold
-from coord._features.reserved_names import warn_if_reserved
 from coord._features.signatures import Decorator
+from coord._features.usage import guesses, misuse
+from coord._features.usage.arguments import FOREVER, check_name, check_number, check_ttl, timeout_seconds
+from coord._features.usage.reserved_names import warn_if_reserved
 from coord._platform.clock import clock
 from coord._platform.mutexes import new_rlock
 from coord._platform.scopes import Scope, calling_frame

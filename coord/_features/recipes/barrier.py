@@ -14,9 +14,9 @@ from coord._consensus.machine import commands
 from coord._consensus.machine.values import decode_value, encode_value
 from coord._features.calls import lost_terms
 from coord._features.calls.caller import Caller, CallerVar, HasCaller, caller_of
-from coord._features.checks import NAME_BYTES_MAX, check_name
-from coord._features.config_map import ConfigMap
+from coord._features.config.config_map import ConfigMap
 from coord._features.recipes.reconciler import Command, Reconciler, deadline_of, seconds_left
+from coord._features.usage.arguments import NAME_BYTES_MAX, check_name
 from coord._platform.statements import InterruptSafeCondition
 from coord._platform.threads import copy_error
 from coord.errors import AlreadyHeld, ConfigurationError, Conflict, NotHeld, OutcomeUnknown, Unavailable

@@ -6,8 +6,8 @@ from datetime import timedelta
 from typing import Any
 
 from coord._features.calls.caller import Caller, HasCaller, caller_of
-from coord._features.checks import NAME_BYTES_MAX, check_name
-from coord._features.config_map import ConfigMap
+from coord._features.config.config_map import ConfigMap
+from coord._features.usage.arguments import NAME_BYTES_MAX, check_name
 from coord.errors import ConfigurationError
 
 INTEGER_MIN, INTEGER_MAX = -(1 << 63), (1 << 63) - 1

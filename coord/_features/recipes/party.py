@@ -12,9 +12,9 @@ from coord._consensus.machine import commands
 from coord._consensus.machine.records import KeyChange, KeyRecord
 from coord._consensus.machine.values import Value, decode_value, encode_value
 from coord._features.calls.caller import Caller, CallerVar, HasCaller, caller_of
-from coord._features.checks import NAME_BYTES_MAX, check_name
-from coord._features.config_map import ConfigMap
+from coord._features.config.config_map import ConfigMap
 from coord._features.recipes.reconciler import Command, Reconciler
+from coord._features.usage.arguments import NAME_BYTES_MAX, check_name
 from coord._platform.callbacks import check_ignored, check_sync
 from coord._platform.threads import copy_error
 from coord.errors import ConfigurationError, CoordError, OutcomeUnknown

@@ -18,7 +18,7 @@ from coord._consensus.machine import replies
 from coord._consensus.wire.frame import may_be_same_group
 from coord._features.calls.caller import Caller
 from coord._features.calls.config_writes import outcome
-from coord._features.config_map import ConfigMap
+from coord._features.config.config_map import ConfigMap
 from coord._features.locks.closing import wait_for_update
 from coord._platform.logs import Log
 from coord._platform.statements import InterruptSafeCondition

@@ -7,9 +7,9 @@ from typing import TypeVar
 
 from coord._features.calls import lost_terms
 from coord._features.calls.caller import Caller
-from coord._features.checks import check_number
 from coord._features.transactions.participants.driver_errors import is_transient
 from coord._features.transactions.transaction import DistributedTransaction, may_have_committed, refusal_of
+from coord._features.usage.arguments import check_number
 from coord._platform.callbacks import check_result, check_sync
 from coord._platform.logs import Log
 from coord.errors import TransactionAborted, Unavailable

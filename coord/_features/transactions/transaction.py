@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 from coord._consensus.machine.commands import BRANCHES_MAX
 from coord._features.calls import lost_terms
 from coord._features.calls.caller import Caller
-from coord._features.config_map import ConfigMap, Transaction, changes_of
+from coord._features.config.config_map import ConfigMap, Transaction, changes_of
 from coord._features.transactions.commit import Commit
 from coord._features.transactions.participants.adapt import Mode, adapt
 from coord._features.transactions.participants.base import MARKABLE

@@ -15,7 +15,7 @@ import pytest
 
 import coord
 from coord._features.calls.caller import caller_of
-from coord._features.config_map import Transaction
+from coord._features.config.config_map import Transaction
 from coord._features.jobs.operations import cancel
 from coord._features.jobs.recorder import RunRecorder
 from coord._features.jobs.store import CoordinatorStore

@@ -13,7 +13,7 @@ from coord._backends.control import operations
 from coord._consensus.machine import commands
 from coord._consensus.raft.batch import encode_entry
 from coord._features.calls.caller import caller_of
-from coord._features.config_map import Transaction
+from coord._features.config.config_map import Transaction
 from coord._member.replica import member_of
 from coord.cli import once as once_commands
 from real.cli.once_calls import by_command, check_agreement

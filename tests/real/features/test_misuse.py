@@ -12,7 +12,7 @@ import pytest
 
 import coord
 import coord.aio
-from coord._features import misuse
+from coord._features.usage import misuse
 from support.node_group import STEADY
 from support.waiting import until
 

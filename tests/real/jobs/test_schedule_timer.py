@@ -10,7 +10,7 @@ import pytest
 import coord
 import coord.aio
 from coord._features.calls.caller import caller_of
-from coord._features.followed import value_of
+from coord._features.config.followed import value_of
 from coord._features.jobs.definition import DECLARED
 from coord._features.jobs.timer import TIMER
 from support.node_group import STEADY

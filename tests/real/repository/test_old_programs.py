@@ -2,6 +2,7 @@
 
 import inspect
 import os
+import pickle
 import subprocess
 import sys
 import typing
@@ -22,8 +23,8 @@ for old, new in [*MOVED.items(), ("api.cluster", "_features.cluster")]:
         f"import coord.{old} as found",
         f"from {package} import {name} as found",
         f"from coord.{old} import __name__ as name; found = sys.modules[name]",
-        # No release loaded the command's modules without an import.
-        f"import coord.{old} as found" if package == "coord.cli" else f"found = coord.{old}",
+        # No release loaded the command's modules without an import, and only pickles name private paths.
+        f"import coord.{old} as found" if package in ("coord.cli", "coord._features") else f"found = coord.{old}",
     ):
         if not os.fork():  # so that one form cannot load the module for the next
             exec(form)
@@ -37,6 +38,13 @@ def test_every_form_of_import_finds_a_moved_module():
     environment = {**os.environ, "PYTHONPATH": search_path()}
     done = subprocess.run([sys.executable, "-c", EVERY_FORM], env=environment, capture_output=True, text=True)
     assert (done.returncode, done.stdout) == (0, ""), done.stderr
+
+
+def test_the_pickled_error_of_a_wrong_guess_loads():
+    """A task queue pickles the exception of `with here.locked(name):`, whose class is private."""
+    error = pickle.loads(b"ccoord._features.guesses\n_UnsupportedError\n(Vhint\ntR.")
+    assert isinstance(error, AttributeError)
+    assert error.args == ("hint",)
 
 
 def test_all_public_annotations_resolve():

@@ -12,11 +12,11 @@ from typing import Any
 import pytest
 
 import coord
-from coord._features.checks import NAME_BYTES_MAX
 from coord._features.recipes.barrier import COUNT_MAX, Barrier, DoubleBarrier
 from coord._features.recipes.counter import Counter
 from coord._features.recipes.party import Party
 from coord._features.recipes.reconciler import Reconciler
+from coord._features.usage.arguments import NAME_BYTES_MAX
 from coord._platform import logs
 from coord.testing import Group
 from support.slow import slow

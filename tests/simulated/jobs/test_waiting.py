@@ -13,7 +13,7 @@ import coord
 from coord._features.calls.caller import caller_of
 from coord._features.calls.local_view import LocalView
 from coord._features.calls.remote_view import RemoteView
-from coord._features.config_map import ConfigMap
+from coord._features.config.config_map import ConfigMap
 from coord._features.finishing import begin_finishing
 from coord._features.jobs import presence
 from coord._features.jobs.definition import DECLARED

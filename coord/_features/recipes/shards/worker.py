@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING
 
 from coord._consensus.machine import commands
 from coord._features.calls.caller import Caller, CallerVar
-from coord._features.checks import FOREVER
 from coord._features.elections.campaign import Campaign
 from coord._features.elections.term import Cause
 from coord._features.recipes.reconciler import RELOAD_SECONDS, Command, Reconciler
 from coord._features.recipes.shards.ownership import ItemCandidate, Shard, ShardSettings
 from coord._features.recipes.shards.planner import Planner
+from coord._features.usage.arguments import FOREVER
 from coord._platform.logs import Log
 from coord._records import shard_layout as keys
 from coord._records.shard_layout import Item, StoredPlan

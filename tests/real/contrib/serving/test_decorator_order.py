@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 import coord
-from coord._features import misuse
+from coord._features.usage import misuse
 from coord.testing import in_memory
 
 pytestmark = pytest.mark.newest

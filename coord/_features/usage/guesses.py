@@ -8,7 +8,7 @@ from functools import update_wrapper, wraps
 from inspect import isfunction, signature
 from typing import Any, NoReturn, TypeVar, cast
 
-from coord._features import misuse
+from coord._features.usage import misuse
 
 F = TypeVar("F", bound=Callable[..., Any])
 C = TypeVar("C", bound=type)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import timedelta
 
 from coord._durations import in_seconds
-from coord._features import misuse
+from coord._features.usage import misuse
 from coord._platform.strings import plain
 from coord.errors import ConfigurationError
 

@@ -18,9 +18,9 @@ from coord._client.watches import Event, Watch, has_unread_changes
 from coord._consensus.machine import commands
 from coord._consensus.machine.records import KeyChange
 from coord._consensus.machine.values import decode_value
-from coord._features import misuse
 from coord._features.calls.caller import Caller
 from coord._features.locks.closing import wait_for_update
+from coord._features.usage import misuse
 from coord._platform import forks
 from coord._platform.callbacks import check_ignored, check_sync
 from coord._platform.logs import blocking_logger

@@ -9,7 +9,7 @@ from coord._client.view import ConfigReader
 from coord._consensus.machine.records import KeyRecord
 from coord._consensus.machine.values import decode_value
 from coord._features.calls.caller import Caller
-from coord._features.config_map import ConfigMap
+from coord._features.config.config_map import ConfigMap
 from coord.errors import Conflict
 
 #: The prefix of coord's own keys, including those of jobs and recipes.

@@ -18,7 +18,6 @@ from coord._consensus.machine.config_store import STRIDE, ConfigStore
 from coord._consensus.machine.replies import OK
 from coord._consensus.machine.values import Value, decode_value, encode_value
 from coord._durations import in_seconds
-from coord._features import guesses, misuse
 from coord._features.calls.caller import Caller, HasCaller, caller_of
 from coord._features.calls.config_writes import (
     Entry,
@@ -30,10 +29,11 @@ from coord._features.calls.config_writes import (
     renew_arguments,
 )
 from coord._features.calls.losses import call_for
+from coord._features.config.watching import watch_keys
 from coord._features.locks.hold import Hold, requirement
 from coord._features.locks.lock import Lock, abandon
 from coord._features.signatures import Updated
-from coord._features.watching import watch_keys
+from coord._features.usage import guesses, misuse
 from coord._platform.callbacks import check_sync
 from coord._platform.gil import yield_gil
 from coord._platform.logs import blocking_logger

@@ -1,1 +1,0 @@
-"""The config keys that operators export, import and edit, and their JSON form."""

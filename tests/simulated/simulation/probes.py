@@ -263,7 +263,7 @@ _PLACES: list[tuple[str, Any, str, str]] = [
     ("a session is given up", OwnSession, "give_up_if_lapsed", "lease.ended = LAPSED"),
     ("a leader stood still", LeaderTasks, "expire_sessions", "self._due = {session: due + late"),
     ("a session that was given up comes back", OwnSession, "answered", "self.lease = Lease(session"),
-    ("a turn comes so late that its session is in doubt", Replica, "iterate", "self.own.lease.late = True"),
+    ("a turn comes so late that its session is in doubt", Replica, "_check_own_lease", "own.lease.late = True"),
     # Locks.
     ("a lock is granted from the queue", LockTable, "pump", "granted += 1"),
     ("somebody is made the successor", LockTable, "move_to_head", "lock.queue.insert(0"),

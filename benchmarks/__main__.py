@@ -20,7 +20,7 @@ from benchmarks.systems.pysyncobj import PySyncObj, PySyncObjTuned
 from benchmarks.systems.redis import Redis
 from benchmarks.systems.zookeeper import ZooKeeper
 from benchmarks.workloads import DEPLOYED, NETWORK_ROWS, NETWORK_TABLES, WORKLOADS, Plan, Workload
-from coord.cli.load import KEYS
+from coord.cli.diagnostics.load import KEYS
 
 PEERS: dict[str, tuple[type[Group], ...]] = {
     "etcd": (Etcd,),

@@ -8,7 +8,7 @@ import threading
 import time
 from pathlib import Path
 
-from coord.cli.load import Histogram
+from coord.cli.diagnostics.load import Histogram
 
 
 def sync(directory: Path, times: int) -> Histogram:

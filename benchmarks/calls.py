@@ -1,4 +1,4 @@
-"""Extends `coord.cli.load` with the operations, the load model and the JSON form that only the benchmarks use."""
+"""Extends `coord.cli.diagnostics.load` with the operations, load model and JSON form that only the benchmarks use."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
 from coord import Event
-from coord.cli import load
-from coord.cli.load import KEYS, Call, Histogram, Result, key_of, lock_pair, puts, reads, value_of
+from coord.cli.diagnostics import load
+from coord.cli.diagnostics.load import KEYS, Call, Histogram, Result, key_of, lock_pair, puts, reads, value_of
 
 #: Number of writes in flight when pipelining.
 WINDOW = 512

@@ -1,7 +1,7 @@
 """The load generator: `python -m benchmarks.load MODULE SETTINGS` executes JSON requests from stdin, one per line.
 
 For an embedded library, this process is also a member. For a system with servers, it has one client per server that it
-calls. The load patterns and the timing code are in `coord.cli.load` and `benchmarks.calls`.
+calls. The load patterns and the timing code are in `coord.cli.diagnostics.load` and `benchmarks.calls`.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from typing import Any
 from benchmarks import calls
 from benchmarks.calls import WINDOW, async_puts, local_reads, mixed, shared_lock, to_json
 from benchmarks.systems import Client
-from coord.cli import load
+from coord.cli.diagnostics import load
 
 #: Summing this many numbers takes a few tenths of a second.
 _SUMMED = 10_000_000

@@ -16,7 +16,7 @@ from benchmarks import calibrate
 from benchmarks.calls import merge
 from benchmarks.systems import Group
 from benchmarks.workloads import DEPLOYED, NETWORK_ROWS, NETWORK_TABLES, WORKLOADS, Figure, Workload
-from coord.cli.load import VALUE_BYTES, Histogram
+from coord.cli.diagnostics.load import VALUE_BYTES, Histogram
 
 QUANTILES = {"p50": 0.5, "p99": 0.99, "p99.9": 0.999, "max": 1.0}
 LANES = {"D": "synced to disk", "P": "in the page cache, not synced", "M": "in memory"}

@@ -18,7 +18,7 @@ from typing import Any
 from benchmarks.calls import from_json, joined
 from benchmarks.processes import ANSWER_SECONDS, ROOT, Failed
 from benchmarks.systems import Embedded, Group, Terms
-from coord.cli.load import Histogram, Result
+from coord.cli.diagnostics.load import Histogram, Result
 
 #: Writes per second during a failover, and enough callers for all writes that wait for the new leader.
 GAP_RATE, GAP_CALLERS = 200.0, 256

@@ -16,6 +16,11 @@ from types import ModuleType
 MOVED = {
     # 0.8.0: the modules that its pickles name
     "_features.guesses": "_features.usage.guesses",
+    # 0.2.0 to 0.8.0: the command's modules that a manual names
+    "cli.in_process": "cli.connection.in_process",
+    "cli.selection": "cli.connection.selection",
+    "cli.standby": "cli.connection.standby",
+    "cli.stopped": "cli.connection.stopped",
     # 0.2.0
     "api": "_features",
     "api.blocks": "_features.locks.blocks",
@@ -43,7 +48,7 @@ MOVED = {
     "calls.lifecycle": "_process.coordinators.lifecycle",
     "cli.control": "cli.flags",
     "cli.json_values": "_features.config.json_values",
-    "cli.remote": "cli.in_process",
+    "cli.remote": "cli.connection.in_process",
     "control": "_backends.control",
     "engine": "_client",
     "etcd": "_backends.etcd",

@@ -78,57 +78,57 @@ def _load(command: str) -> Callable[[Any], None]:
         case "demo":
             from coord.cli.demo.command import add_parser
         case "node":
-            from coord.cli.node import add_parser
+            from coord.cli.cluster.node import add_parser
         case "status":
-            from coord.cli.status import add_parser
+            from coord.cli.cluster.status import add_parser
         case "members" | "leader" | "history" | "transfer":
-            from coord.cli.group import add_parser
+            from coord.cli.cluster.group import add_parser
         case "member":
-            from coord.cli.member import add_parser
+            from coord.cli.cluster.member import add_parser
         case "get" | "put" | "delete" | "ls" | "watch":
-            from coord.cli.config import add_parser
+            from coord.cli.data.config import add_parser
         case "export" | "import":
-            from coord.cli.export import add_parser
+            from coord.cli.data.export import add_parser
         case "register":
-            from coord.cli.register import add_parser
+            from coord.cli.data.register import add_parser
         case "lock":
-            from coord.cli.lock import add_parser
+            from coord.cli.locks.lock import add_parser
         case "election":
-            from coord.cli.election import add_parser
+            from coord.cli.locks.election import add_parser
         case "session":
-            from coord.cli.session import add_parser
+            from coord.cli.locks.session import add_parser
         case "txn":
-            from coord.cli.txn import add_parser
+            from coord.cli.data.txn import add_parser
         case "run-if-leader":
-            from coord.cli.run import add_parser
+            from coord.cli.locks.run import add_parser
         case "job":
-            from coord.cli.job import add_parser
+            from coord.cli.jobs.job import add_parser
         case "worker":
-            from coord.cli.worker import add_parser
+            from coord.cli.jobs.worker import add_parser
         case "once":
-            from coord.cli.once import add_parser
+            from coord.cli.jobs.once import add_parser
         case "shards":
-            from coord.cli.shards import add_parser
+            from coord.cli.jobs.shards import add_parser
         case "snapshot":
-            from coord.cli.snapshot import add_parser
+            from coord.cli.recovery.snapshot import add_parser
         case "recover":
-            from coord.cli.recover import add_parser
+            from coord.cli.recovery.recover import add_parser
         case "move":
-            from coord.cli.move import add_parser
+            from coord.cli.recovery.move import add_parser
         case "hash":
-            from coord.cli.hash import add_parser
+            from coord.cli.diagnostics.hash import add_parser
         case "bench":
-            from coord.cli.bench import add_parser
+            from coord.cli.diagnostics.bench import add_parser
         case "doctor":
-            from coord.cli.doctor import add_parser
+            from coord.cli.diagnostics.doctor import add_parser
         case "keygen":
-            from coord.cli.keygen import add_parser
+            from coord.cli.cluster.keygen import add_parser
         case "schema":
-            from coord.cli.schema import add_parser
+            from coord.cli.cluster.schema import add_parser
         case "monitoring":
-            from coord.cli.monitoring import add_parser
+            from coord.cli.diagnostics.monitoring import add_parser
         case "completion":
             from coord.cli.completion import add_parser
         case "wal":
-            from coord.cli.wal import add_parser
+            from coord.cli.diagnostics.wal import add_parser
     return add_parser

@@ -1,4 +1,4 @@
-"""The flags that several commands share. `coord.cli.selection` interprets those that select the group."""
+"""The flags that several commands share. `coord.cli.connection.selection` interprets those that select the group."""
 
 from __future__ import annotations
 

@@ -49,7 +49,7 @@ def main(arguments: Sequence[str] | None = None, *, application: str = "") -> in
 def _run(arguments: Sequence[str], application: str) -> int:
     # Imported here, so that Ctrl-C during the import prints no traceback.
     from coord.cli.commands import build_parser, warnings_for
-    from coord.cli.selection import check_applies
+    from coord.cli.connection.selection import check_applies
 
     try:
         parser = build_parser(*arguments[:1])

@@ -22,8 +22,8 @@ from unittest import mock
 
 import coord
 from coord.cli.commands import build_parser
+from coord.cli.connection.selection import OUTDATED
 from coord.cli.main import main
-from coord.cli.selection import OUTDATED
 from support.pages import without_load_warnings
 from support.programs import Program
 from support.waiting import MAX_WAIT, until

@@ -1,6 +1,6 @@
 """The interface through which jobs are run and operated, and its implementation on a coordinator.
 
-`coord.cli.job_store` implements it on a command's control connection.
+`coord.cli.connection.job_store` implements it on a command's control connection.
 """
 
 from __future__ import annotations

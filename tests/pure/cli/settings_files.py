@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from coord._backends.settings import Settings
-from coord.cli.settings import add_arguments, settings_of
+from coord.cli.cluster.settings import add_arguments, settings_of
 
 needs_toml = pytest.mark.skipif(sys.version_info < (3, 11), reason="platform: tomllib came with Python 3.11")
 

@@ -7,8 +7,8 @@ import tracemalloc
 import pytest
 
 from coord._consensus.machine.values import encode_value
-from coord.cli import export_file
-from coord.cli.export_file import format_file, parse_file
+from coord.cli.data import export_file
+from coord.cli.data.export_file import format_file, parse_file
 
 
 @pytest.mark.parametrize("values", [{}, {"$bytes": "AA=="}, {"é\n": ["\u2028\r\n😀", {"$bytes": "x"}, b"\xff"]}])

@@ -5,7 +5,7 @@ import pytest
 from coord._records.job_attempts import attempts_in
 from coord._records.schedule_summary import ScheduleSummary
 from coord._reporting.job_status import JobStatus
-from coord.cli import job_output
+from coord.cli.jobs import job_output
 
 
 @pytest.mark.parametrize(

@@ -7,9 +7,9 @@ import json
 
 import pytest
 
-from coord.cli.config import print_entry
+from coord.cli.cluster.status_output import election_lines
+from coord.cli.data.config import print_entry
 from coord.cli.output import complain, cut, print_json, printable, show_value, table
-from coord.cli.status_output import election_lines
 
 
 def test_columns_are_as_wide_as_their_widest_cell() -> None:

@@ -6,7 +6,7 @@ from unittest import mock
 import pytest
 
 from coord._backends.control.errors import CommandError
-from coord.cli.selection import Selection
+from coord.cli.connection.selection import Selection
 
 HEALTHY = {"has_joined": True, "is_spare": False, "is_outdated": False, "lacks_majority": False}
 

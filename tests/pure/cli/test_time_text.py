@@ -14,9 +14,9 @@ from hypothesis import strategies as st
 from coord._platform.time_text import parse_duration, parse_time
 from coord._records.timetable import period_key
 from coord.cli.commands import build_parser
+from coord.cli.connection.stopped import _ago
 from coord.cli.output import local_time, zoned_time
 from coord.cli.parser import actions_of
-from coord.cli.stopped import _ago
 from coord.errors import ConfigurationError
 from pure.cli.settings_files import needs_toml, read
 

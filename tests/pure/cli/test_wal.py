@@ -10,7 +10,7 @@ import pytest
 
 from coord._consensus.raft.messages import HardState, Persist
 from coord._consensus.storage.files import OsFiles
-from coord.cli.wal import DAMAGED, OK, USAGE, add_parser
+from coord.cli.diagnostics.wal import DAMAGED, OK, USAGE, add_parser
 from support.storage_builders import appended, batch, meta_of, open_storage, put, take_snapshot
 
 

@@ -25,7 +25,7 @@ from coord._consensus.wire import client_codec
 from coord._consensus.wire.client_messages import ClientMessage
 from coord._consensus.wire.peer_codec import decode
 from coord._consensus.wire.version import NEWEST, OLDEST
-from coord.cli import snapshot as saved_snapshot
+from coord.cli.recovery import snapshot as saved_snapshot
 from pure.golden import samples
 from pure.golden.client_samples import CLIENT_IDENTITY, FROM_CLIENT, FROM_HOME, HOME
 from pure.golden.samples import BATCHES, COMMANDS_IN_ORDER, COMMANDS_OF, CONTROL, IDENTITY, PATH, VOTE

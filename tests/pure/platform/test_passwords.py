@@ -10,7 +10,7 @@ from coord._platform.passwords import without_passwords
 from coord._platform.strings import shortened
 from coord._records.job_attempts import attempts_in
 from coord._records.job_summary import summarize
-from coord.cli.once_ls import _entries
+from coord.cli.jobs.once_ls import _entries
 
 PASSWORD = "§" * 12
 URL = f"postgresql://app:{PASSWORD}@db/app"

@@ -15,7 +15,7 @@ import pytest
 
 import coord
 from coord import peer_list
-from coord.cli.settings import add_arguments, settings_of
+from coord.cli.cluster.settings import add_arguments, settings_of
 from coord.errors import ConfigurationError, Unavailable
 from coord.peer_list import DnsName, Peers, find, read, resolve
 

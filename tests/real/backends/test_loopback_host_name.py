@@ -9,9 +9,9 @@ import coord
 from coord._backends.discovery import locate
 from coord._backends.dns_seeds import DnsSeeds
 from coord._backends.member_config import MemberConfig
-from coord.cli.checks import ERROR, PASSED, WARNING, MemberSetup, check_addresses
-from coord.cli.dns_check import check_dns
-from coord.cli.measure import probe_members
+from coord.cli.diagnostics.checks import ERROR, PASSED, WARNING, MemberSetup, check_addresses
+from coord.cli.diagnostics.dns_check import check_dns
+from coord.cli.diagnostics.measure import probe_members
 from coord.transports.address import explain_bind, parse_bind
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until

@@ -11,7 +11,7 @@ from coord._backends.control.state_export import BackupMetadata
 from coord._consensus.machine import commands
 from coord._consensus.machine.state_machine import Machine
 from coord._consensus.raft.membership import membership_of
-from coord.cli.snapshot import write_file
+from coord.cli.recovery.snapshot import write_file
 from real.cli.holding import HoldClient
 from support.command_line import (
     output,

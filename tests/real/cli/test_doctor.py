@@ -14,9 +14,9 @@ import pytest
 
 import coord
 from coord._consensus.security.keys import generate
-from coord.cli import checks, doctor, measure
-from coord.cli.checks import ERROR, PASSED, WARNING, Finding, MemberSetup
-from coord.cli.measure import ProbeResult
+from coord.cli.diagnostics import checks, doctor, measure
+from coord.cli.diagnostics.checks import ERROR, PASSED, WARNING, Finding, MemberSetup
+from coord.cli.diagnostics.measure import ProbeResult
 from support.command_line import STEADY, StartNode, in_parallel, output, run
 from support.ports import free_port
 from support.waiting import MAX_WAIT

@@ -3,7 +3,7 @@
 import threading
 
 from coord._consensus.storage.files import OsFiles
-from coord.cli import checks, measure
+from coord.cli.diagnostics import checks, measure
 from support.waiting import MAX_WAIT, until
 
 

@@ -10,9 +10,9 @@ import pytest
 import coord
 from coord._backends.control.client import ControlClient, Unreachable
 from coord._backends.control.errors import TIMEOUT, CommandError
-from coord.cli import checks, doctor
-from coord.cli.checks import ERROR, PASSED, WARNING, MemberSetup
-from coord.cli.problem_findings import problem_findings
+from coord.cli.diagnostics import checks, doctor
+from coord.cli.diagnostics.checks import ERROR, PASSED, WARNING, MemberSetup
+from coord.cli.diagnostics.problem_findings import problem_findings
 from support.command_line import run
 from support.ports import free_port
 from support.waiting import MAX_WAIT

@@ -14,7 +14,7 @@ from coord._backends.etcd.view import EtcdView
 from coord._consensus.security.permissions import Permissions
 from coord._consensus.wire import version
 from coord._member.clients import queries
-from coord.cli import in_process
+from coord.cli.connection import in_process
 from coord.errors import Unavailable
 from real.cli.deployments import Group, Servers
 from support.command_line import error_line, parsed, run

@@ -89,7 +89,7 @@ def test_closed_or_full_stdout(shell: str, code: int, said: str, tmp_path: Path)
 
 @pytest.mark.parametrize("kind", ERRORS)
 def test_an_error_of_a_command_is_one_line_and_its_exit_code(kind: type[CoordError]) -> None:
-    with mock.patch("coord.cli.monitoring.alerts.render", side_effect=kind("why")):
+    with mock.patch("coord.cli.diagnostics.monitoring.alerts.render", side_effect=kind("why")):
         assert error_line(exit_code(kind("why")), "monitoring", "rules") == f"coord: {kind('why')}"
 
 

@@ -15,7 +15,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import coord
-from coord.cli import load
+from coord.cli.diagnostics import load
 from support.checkout import ROOT
 
 #: The workloads of the benchmarks, which are not installed with the package.

@@ -19,8 +19,8 @@ from coord._features.config.config_map import Transaction
 from coord._features.jobs.operations import cancel
 from coord._features.jobs.recorder import RunRecorder
 from coord._features.jobs.store import CoordinatorStore
-from coord.cli import once as once_commands
-from coord.cli.supervisor import Supervisor
+from coord.cli.jobs import once as once_commands
+from coord.cli.locks.supervisor import Supervisor
 from support.command_line import error_line, output, parsed, run, run_forked
 from support.waiting import until
 

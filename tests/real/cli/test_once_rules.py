@@ -15,7 +15,7 @@ from coord._consensus.raft.batch import encode_entry
 from coord._features.calls.caller import caller_of
 from coord._features.config.config_map import Transaction
 from coord._member.replica import member_of
-from coord.cli import once as once_commands
+from coord.cli.jobs import once as once_commands
 from real.cli.once_calls import by_command, check_agreement
 from support.command_line import parsed, run
 from support.ports import free_addresses

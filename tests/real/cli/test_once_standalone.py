@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 
 import coord
-from coord.cli.standby import is_standby
-from coord.cli.stopped import read_directory
+from coord.cli.connection.standby import is_standby
+from coord.cli.connection.stopped import read_directory
 from support.command_line import Process, environment, error_line, run, run_forked
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until
@@ -130,7 +130,7 @@ def test_the_limits_and_the_address_of_the_application_are_kept(workdir: Path) -
 KILLED = """
 import os, signal, sys
 import coord
-from coord.cli import standby
+from coord.cli.connection import standby
 worker = standby.standby_worker(sys.argv[1], "web", "shop", coord.Options(session_ttl=1.0)).start(60.0)
 hold = worker.lock("once:report").acquire()
 os.kill(os.getpid(), signal.SIGKILL)

@@ -8,8 +8,8 @@ import pytest
 
 import coord
 from coord._backends.control.client import ControlClient
-from coord.cli.selection import Selection
-from coord.cli.standby import is_standby
+from coord.cli.connection.selection import Selection
+from coord.cli.connection.standby import is_standby
 from support.command_line import Process, output
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until

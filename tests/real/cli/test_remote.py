@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import coord
-from coord.cli import in_process
+from coord.cli.connection import in_process
 from support.command_line import Process, error_line, output
 from support.ports import free_addresses
 

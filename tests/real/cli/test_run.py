@@ -15,7 +15,7 @@ import pytest
 from coord._backends.control.protocol import BadControlFrame, FrameReader
 from coord._member.lease_file import LeaseFile, read_leases
 from coord._platform.clock import clock
-from coord.cli.run import RestartBackoff
+from coord.cli.locks.run import RestartBackoff
 from real.cli.holding import Journal, ScriptedNode, is_gone, wait_until_gone
 from support.command_line import Process, environment, error_line, run
 from support.waiting import MAX_WAIT
@@ -342,7 +342,7 @@ def test_the_command_has_a_deadline_even_if_the_supervisor_does_nothing_after_th
     program = """
 import time
 from coord._platform.clock import clock
-from coord.cli.child import Child
+from coord.cli.locks.child import Child
 
 child = Child(["sleep", "60"], {}, clock() + 0.1)
 while (code := child.ended()) is None:

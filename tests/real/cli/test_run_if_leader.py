@@ -192,6 +192,6 @@ def test_endpoints_that_are_unavailable_later_are_retried(workdir, monkeypatch):
     def fail(selection):
         raise errors.pop(0)
 
-    monkeypatch.setattr("coord.cli.selection.Selection.connect_for_program", fail)
+    monkeypatch.setattr("coord.cli.connection.selection.Selection.connect_for_program", fail)
     with coord.Node(data_dir=workdir, registry=None):
         assert "the second campaign" in run("run-if-leader", "-d", str(workdir), "--", "true").stderr

@@ -25,9 +25,9 @@ from coord._consensus.machine.state_machine import Machine
 from coord._consensus.machine.state_snapshot import read_state
 from coord._consensus.storage.offline import open_stopped
 from coord._member.epoch import initial_epoch
-from coord.cli import snapshot
-from coord.cli.restore_history import HISTORY_SUFFIX, RestoreHistory, locked
-from coord.cli.snapshot import read_file, write_file
+from coord.cli.recovery import snapshot
+from coord.cli.recovery.restore_history import HISTORY_SUFFIX, RestoreHistory, locked
+from coord.cli.recovery.snapshot import read_file, write_file
 from coord.node import Node
 from real.cli.recovered_groups import PEERS, Old, saved_file, token_of, wait_for_leader
 from support.command_line import QUICK, Process, StartNode, Trio, error_line, output, parsed, run

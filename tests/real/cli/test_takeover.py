@@ -15,9 +15,9 @@ from coord._backends.control.protocol import DONE, ConnectionClosed
 from coord._backends.control.requests import ControlOperation
 from coord._consensus.machine.history import ChangeHistory
 from coord._consensus.storage import liveness
-from coord.cli import takeover
-from coord.cli.takeover import MemberConnection
-from coord.cli.watch_events import watch_events
+from coord.cli.connection import takeover
+from coord.cli.connection.takeover import MemberConnection
+from coord.cli.data.watch_events import watch_events
 from support.command_line import Process, error_line, run
 from support.rewording import reword_errors
 from support.waiting import MAX_WAIT

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import coord
-from coord.cli.measure import probe_members
+from coord.cli.diagnostics.measure import probe_members
 from support.command_line import NAMES, QUICK, Process, StartNode, Trio, error_line, output, parsed, run
 from support.waiting import MAX_WAIT, until
 

@@ -21,7 +21,7 @@ from coord._consensus.security.keys import generate
 from coord._consensus.storage.disk import BUSY_WRITES
 from coord._features.calls.caller import caller_of
 from coord._features.coordinator import backend_of
-from coord.cli.session import sessions
+from coord.cli.locks.session import sessions
 from real.conformance.blocking import Blocking
 from real.conformance.entry_points import EntryPoint
 from support.etcd_servers import Etcd, soon

@@ -25,8 +25,8 @@ from coord._consensus.security.keys import generate
 from coord._consensus.storage.directory import open_directory
 from coord._platform import logs
 from coord._platform.dns import DnsAnswer
-from coord.cli.checks import ERROR, PASSED, WARNING, MemberSetup, check_file_system
-from coord.cli.dns_check import check_dns
+from coord.cli.diagnostics.checks import ERROR, PASSED, WARNING, MemberSetup, check_file_system
+from coord.cli.diagnostics.dns_check import check_dns
 from support.command_line import STEADY, Process, run
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until

@@ -21,7 +21,7 @@ from coord._backends.etcd.gateway import Gateway
 from coord._backends.etcd.layout import Layout
 from coord._records.job_summary import record_path
 from coord._records.timetable import period_key
-from coord.cli import move_etcd
+from coord.cli.recovery import move_etcd
 from support.command_line import error_line, run, run_forked
 from support.etcd_servers import Etcd, soon
 from support.node_group import STEADY

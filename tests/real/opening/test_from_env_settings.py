@@ -16,7 +16,7 @@ import coord
 import coord.aio
 from coord._consensus.security.keys import generate
 from coord._platform import variables
-from coord.cli import settings as flags
+from coord.cli.cluster import settings as flags
 from coord.environment import command_variables
 from support.checkout import ROOT
 

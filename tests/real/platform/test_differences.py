@@ -17,7 +17,7 @@ from coord._backends.control.listener import address_in
 from coord._platform.platforms import is_command
 from coord._platform.threads import wait_in_slices
 from coord._platform.time_text import parse_time
-from coord.cli import checks, measure
+from coord.cli.diagnostics import checks, measure
 from coord.cli.main import main
 from coord.cli.output import zoned_time
 from coord.contrib import systemd
@@ -83,7 +83,8 @@ def test_every_module_imports(tmp_path: Path) -> None:
     program = """
 import pkgutil, coord.cli, coord.contrib, coord.metrics, coord.testing
 for package in (coord, coord.cli, coord.contrib, coord.metrics, coord.testing):
-    for module in pkgutil.iter_modules(package.__path__, package.__name__ + "."):
+    find = pkgutil.walk_packages if package is coord.cli else pkgutil.iter_modules
+    for module in find(package.__path__, package.__name__ + "."):
         if not module.name.endswith(("celery", "tooz")):
             __import__(module.name)
 """

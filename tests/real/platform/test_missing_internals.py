@@ -174,7 +174,7 @@ WITHOUT_CTYPES = """
 import os, sys
 sys.modules["ctypes"] = None
 from coord._platform import children, clock
-from coord.cli.child import Child
+from coord.cli.locks.child import Child
 
 assert "cannot check" in children.why_noticeable()
 Child(["sleep", sys.argv[1]], {}, clock.clock() + float(sys.argv[1]))

@@ -20,7 +20,7 @@ from coord._consensus.machine.state_machine import Machine
 from coord._consensus.machine.transaction_table import COMMITTED, Decision
 from coord._features.calls.caller import caller_of
 from coord._member.epoch import epoch_at
-from coord.cli.snapshot import read_file, write_file
+from coord.cli.recovery.snapshot import read_file, write_file
 from support.checkout import ROOT
 from support.command_line import Process, error_line, output, parsed, run_forked
 from support.command_line import run as run_command
@@ -85,7 +85,7 @@ def test_tokens_continue_above_the_old_groups(old, at, connect, monkeypatch):
     file, token, _ = old
     # Grants wait until the clock has passed the old group's tokens, which are up to a minute ahead.
     end_of_next_minute = (time.time() // 60 + 2) * 60 - 0.1
-    monkeypatch.setattr("coord.cli.database_backup.timestamp", lambda: end_of_next_minute)
+    monkeypatch.setattr("coord.cli.recovery.database_backup.timestamp", lambda: end_of_next_minute)
     output("snapshot", "restore", file, *at)
     with connect().lock("held").acquire(timeout=LONG_WAIT) as hold:
         assert hold.token > token

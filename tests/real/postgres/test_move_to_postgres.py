@@ -18,7 +18,7 @@ import coord
 from coord._backends.control.client import ControlClient
 from coord._backends.postgres.direct import Database
 from coord._features.elections.campaign import Campaign
-from coord.cli.move_postgres import PostgresTarget
+from coord.cli.recovery.move_postgres import PostgresTarget
 from support.command_line import error_line, parsed, run, run_forked, run_process
 from support.node_group import STEADY
 from support.schedule_sets import check_items, store_items

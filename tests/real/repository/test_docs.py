@@ -21,9 +21,9 @@ import coord
 from coord._consensus.security.permissions import DEFAULT_PERMISSIONS, Permissions
 from coord._consensus.wire import frame as frames
 from coord._member.clients.connections import SHED
+from coord.cli.cluster.settings import add_arguments, settings_of
 from coord.cli.commands import build_parser
 from coord.cli.main import main
-from coord.cli.settings import add_arguments, settings_of
 from coord.transports.zeromq import REASONS
 from support.pages import PAGES, ROOT, blocks, forked_output, read
 from support.server import environment, run

@@ -16,7 +16,7 @@ from coord._records.names import item_job
 from coord._records.timetable import period_key
 from coord._reporting.facts import Facts
 from coord._reporting.work_problems import work_problems
-from coord.cli import job, job_output
+from coord.cli.jobs import job, job_output
 from simulated.jobs.clients import ClientDeployment
 from simulated.jobs.deployment import DAY, HOUR, NOON
 from simulated.jobs.edits import moment

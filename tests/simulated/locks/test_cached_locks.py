@@ -9,7 +9,7 @@ from coord._consensus.machine import commands
 from coord._consensus.machine.state_machine import Machine
 from coord._consensus.wire import version
 from coord._features.calls.caller import caller_of
-from coord.cli.lock import _rows
+from coord.cli.locks.lock import _rows
 from coord.testing import Group
 from support.waiting import until
 

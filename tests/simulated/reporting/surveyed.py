@@ -7,7 +7,7 @@ import pytest
 from coord._features.calls.caller import caller_of
 from coord._member.replica import member_of
 from coord._reporting.member_problems import member_problems
-from coord.cli import ok_to_stop
+from coord.cli.cluster import ok_to_stop
 from coord.transports.base import UP
 
 

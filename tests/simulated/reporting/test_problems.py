@@ -17,7 +17,7 @@ from coord._reporting.facts import Facts, facts_in
 from coord._reporting.job_status import JobStatus, with_states
 from coord._reporting.problem_kinds import KINDS
 from coord._reporting.problems import find_problems, find_unchecked, grant_delay
-from coord.cli import ok_to_stop
+from coord.cli.cluster import ok_to_stop
 from support.checkout import ROOT
 
 pytestmark = pytest.mark.quick

@@ -11,8 +11,8 @@ from coord._reporting.facts import Facts
 from coord._reporting.member_problems import why_no_commit
 from coord._reporting.problem_fields import problem_fields
 from coord._reporting.survey_problems import silent_members
-from coord.cli.checks import WARNING
-from coord.cli.problem_findings import problem_findings
+from coord.cli.diagnostics.checks import WARNING
+from coord.cli.diagnostics.problem_findings import problem_findings
 from coord.transports.base import DOWN, UP
 from simulated.reporting.surveyed import Surveyed
 

@@ -90,8 +90,8 @@ async def job():
 )
 def test_a_leftover_thread_does_not_keep_the_process(directory, name, grace, code):
     source = """
-coord.cli.worker._THREAD_WARNING_SECONDS = 0.1
-coord.cli.worker._EXIT_SECONDS = 3600
+coord.cli.jobs.worker._THREAD_WARNING_SECONDS = 0.1
+coord.cli.jobs.worker._EXIT_SECONDS = 3600
 threading.Thread(target=threading.Event().wait).start()
 here.on_leader(lambda leadership: os.kill(os.getpid(), signal.SIGTERM))
 fail = lambda: 1 / 0
@@ -106,7 +106,7 @@ atexit.register(say, "flushed")
 def test_a_chain_of_timers_is_named_and_ended_with_the_grace_period(directory):
     source = """
 import atexit
-coord.cli.worker._THREAD_WARNING_SECONDS = coord.cli.worker._EXIT_SECONDS = 3600
+coord.cli.jobs.worker._THREAD_WARNING_SECONDS = coord.cli.jobs.worker._EXIT_SECONDS = 3600
 atexit.register(say, "flushed")
 
 def tick():
@@ -125,7 +125,7 @@ here.on_leader(lambda leadership: os.kill(os.getpid(), signal.SIGTERM))
 
 def test_a_leftover_thread_is_named_and_has_the_grace_period(directory):
     source = """
-coord.cli.worker._THREAD_WARNING_SECONDS = 0
+coord.cli.jobs.worker._THREAD_WARNING_SECONDS = 0
 
 def send():
     while not os.path.exists("finish"):
@@ -146,8 +146,8 @@ here.on_leader(lambda leadership: os.kill(os.getpid(), signal.SIGTERM))
 def test_a_slow_exit_handler_has_the_grace_period(directory):
     source = """
 import atexit
-coord.cli.worker._EXIT_SECONDS = 0
-coord.cli.worker._THREAD_WARNING_SECONDS = 0
+coord.cli.jobs.worker._EXIT_SECONDS = 0
+coord.cli.jobs.worker._THREAD_WARNING_SECONDS = 0
 atexit.register(lambda: (time.sleep(0.2), say("flushed")))
 """
     with worker(directory, source, "shop:here", "--grace", "1h") as server:

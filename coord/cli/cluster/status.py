@@ -1,0 +1,245 @@
+"""`coord status`: shows the group as seen by one or more running nodes, once or continuously.
+
+All nodes are queried concurrently, with a shared deadline. If a node does not respond, the replies of the other nodes
+still show its state.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, closing, suppress
+from functools import partial
+from typing import NamedTuple
+
+from coord._backends.control.client import ControlClient
+from coord._backends.control.errors import OK, USAGE, CommandError
+from coord._platform.clock import clock
+from coord._reporting.facts import Facts
+from coord._reporting.problem_fields import problem_fields
+from coord.cli.cluster.status_output import Reply, etcd_json, etcd_lines, for_json, member_lines, rank
+from coord.cli.connection.selection import Selection, selected
+from coord.cli.connection.takeover import MemberConnection, is_member_gone
+from coord.cli.flags import REMOTE, add_endpoints, add_node_arguments, seconds
+from coord.cli.output import RED, Canvas, complain, print_json, printable, style
+from coord.cli.subparsers import Subparsers
+from coord.transports.poller import wait_readable
+
+#: A node that does not answer within this many seconds is overloaded.
+_REPLY_SECONDS = 15.0
+_INTERVAL_MIN_SECONDS = 0.1
+#: Seconds to wait for the jobs to be read.
+_PROBLEM_SECONDS = 10.0
+
+#: For each selected node, its reply or the reason why there is none.
+Round = list[Reply | CommandError]
+
+
+class _Source(NamedTuple):
+    """The parts of the command that depend on the backend."""
+
+    rounds: Iterator[Round]
+    lines: Callable[[Sequence[Reply]], list[str]]
+    as_json: Callable[[Reply], Reply]
+
+
+def add_parser(subparsers: Subparsers) -> None:
+    parser = subparsers.add_parser(
+        "status",
+        help="show the status of the group",
+        description="Print the group's problems, such as dead members and failing jobs, and how many more failures "
+        "it tolerates. Then print one line per member and per election. "
+        "A node knows only its own term, applied index and state hash, so "
+        "select several nodes to compare them. Only the leader knows the match index and lag. For a group in "
+        "PostgreSQL, print the sessions instead of the members. For etcd, print the revision instead.",
+        epilog="exit codes: 0 all queried nodes responded, 1 a node was unreachable, 3 the endpoints are unavailable, "
+        "5 a node timed out",
+    )
+    add_node_arguments(parser, several=True)
+    add_endpoints(parser, *REMOTE)
+    parser.add_argument(
+        "-w",
+        "--watch",
+        action="store_true",
+        help="refresh the status until Ctrl-C, even if a node is not responding; redraws in place on a terminal",
+    )
+    parser.add_argument(
+        "--interval", type=_interval, default=1.0, metavar="SECONDS", help="refresh interval for --watch; default: 1"
+    )
+    parser.set_defaults(func=status)
+
+
+def _interval(text: str) -> float:
+    return max(_INTERVAL_MIN_SECONDS, seconds(text))
+
+
+def status(args: argparse.Namespace) -> int:
+    with ExitStack() as stack:
+        source = _open_source(selected(args), args.interval, stack)
+        first = next(source.rounds)
+        errors = list(_errors(first).values())
+        if len(errors) == len(first):
+            raise errors[0]
+        if args.watch:
+            with suppress(KeyboardInterrupt):
+                _watch(source, first, args)
+            return OK
+    for error in errors:
+        complain(error)
+    _print(source, _replies(first), args.output)
+    return errors[0].code if errors else OK
+
+
+def _open_source(group: Selection, interval: float, stack: ExitStack) -> _Source:
+    if group.store == "PostgreSQL":
+        from coord.cli.cluster import database_status  # loads the state machine
+
+        summaries = stack.enter_context(closing(database_status.summaries(group.settings())))
+        return _Source(([summary] for summary in summaries), database_status.lines, dict)
+    if group.endpoints:
+        pollers = [_Poller(stack.enter_context(group.connect(writes=False)).another)]
+    else:
+        pollers = [
+            _Poller(partial(ControlClient, address), follow)
+            for address, follow in zip(group.addresses(), group.connectors(), strict=True)
+        ]
+    if group.store == "etcd":
+        return _Source(_rounds(pollers, interval), etcd_lines, etcd_json)
+    return _Source(_rounds(pollers, interval), member_lines, for_json)
+
+
+class _Poller:
+    """Polls one node for its status without blocking."""
+
+    #: The latest reply, or why there is none.
+    result: Reply | CommandError
+
+    def __init__(self, connect: Callable[[], ControlClient], follow: Callable[[], ControlClient] | None = None) -> None:
+        self.connect = connect
+        #: Like `connect`, but waits while the member moves to another worker.
+        self.follow = follow or connect
+        #: The connection of the request that is in flight.
+        self.pending: ControlClient | None = None
+
+    def send_request(self) -> None:
+        """Send a request unless one is in flight. Each request reconnects, because the node may have restarted."""
+        if self.pending is None:
+            try:
+                self.pending = self.connect()
+                self.result = self.pending.timeout_error()  # unless a reply arrives in time
+                self.pending.begin("status")
+            except CommandError as error:
+                self._settle(error)
+
+    def receive(self) -> None:
+        """Process the responses that have arrived."""
+        assert self.pending is not None
+        try:
+            for _, reply in self.pending.arrived():
+                self._settle(reply)
+        except CommandError as error:
+            self._settle(error)
+
+    def retry_after_takeover(self) -> None:
+        """Repeat the request if the member was gone. This blocks while the member moves to another worker."""
+        if isinstance(self.result, CommandError) and is_member_gone(self.result):
+            with suppress(CommandError), self.follow() as client:
+                if isinstance(client, MemberConnection):
+                    self.result = client.call("status")
+
+    def _settle(self, result: Reply | CommandError) -> None:
+        if self.pending is not None:
+            self.pending.close()
+        self.pending = None
+        self.result = result
+
+
+def _rounds(pollers: Sequence[_Poller], interval: float) -> Iterator[Round]:
+    yield _poll(pollers, _REPLY_SECONDS, awaits_takeover=True)
+    while True:
+        yield _poll(pollers, interval)
+
+
+def _poll(pollers: Sequence[_Poller], timeout: float, *, awaits_takeover: bool = False) -> Round:
+    """Query all nodes. Raises CommandError if they belong to different groups."""
+    deadline = clock() + timeout
+    for each in pollers:
+        each.send_request()
+    while pending := {each.pending.fileno(): each for each in pollers if each.pending is not None}:
+        if not (ready := wait_readable(list(pending), max(0.0, deadline - clock()))):
+            break
+        for descriptor in ready:
+            pending[descriptor].receive()
+    if awaits_takeover:
+        for each in pollers:
+            each.retry_after_takeover()
+    results = [each.result for each in pollers]
+    groups = {(reply["group"], reply["cluster_id"][:16]) for reply in _replies(results)}
+    if len(groups) > 1:
+        raise CommandError(f"The nodes are in different groups: {', '.join(sorted(name for name, _ in groups))}", USAGE)
+    _add_problems(pollers, min(timeout, _PROBLEM_SECONDS))
+    return results
+
+
+def _add_problems(pollers: Sequence[_Poller], timeout: float) -> None:
+    """Add the group's problems to each reply, according to the best informed node. Older releases cannot list them."""
+    replies = {each: each.result for each in pollers if isinstance(each.result, dict) and not each.result.get("spare")}
+    able = [each for each, reply in replies.items() if "problems" in reply.get("operations", ())]
+    if not able:
+        for reply in replies.values():
+            reply["unchecked"] = problem_fields(Facts())["unchecked"]
+        return
+    best = max(able, key=lambda each: rank(replies[each]))
+    try:
+        with best.follow() as client:
+            found = client.call("problems", timeout)
+    except CommandError as error:
+        found = problem_fields(Facts(group=replies[best]["group"], unreachable=str(error)))
+    for reply in replies.values():
+        reply.update(found)
+
+
+def _replies(results: Round) -> list[Reply]:
+    return [result for result in results if isinstance(result, dict)]
+
+
+def _errors(results: Round) -> dict[int, CommandError]:
+    return {number: result for number, result in enumerate(results) if isinstance(result, CommandError)}
+
+
+def _watch(source: _Source, results: Round, args: argparse.Namespace) -> None:
+    """Show the status until Ctrl-C. Unresponsive nodes are retried while the other nodes' responses are shown."""
+    canvas = Canvas(sys.stdout)
+    draws = canvas.live and args.output == "table"
+    shown: list[str] = []
+    silent: set[int] = set()
+    try:
+        while True:
+            replies = _replies(results)
+            errors = _errors(results)
+            if draws:
+                shown = source.lines(replies) if replies else shown
+                why = [style(f"{printable(str(error))} (retrying)", RED) for error in errors.values()]
+                canvas.draw([*shown, *why, "", f"every {args.interval:g} s until Ctrl-C"])
+            else:
+                for number in errors.keys() - silent:
+                    complain(f"{errors[number]} (retrying)")
+                silent = set(errors)
+                if replies:
+                    _print(source, replies, args.output)
+                    print(end="" if args.output == "json" else "\n", flush=True)
+            time.sleep(args.interval)
+            results = next(source.rounds)
+    finally:
+        if draws:
+            canvas.finish()
+
+
+def _print(source: _Source, replies: Sequence[Reply], form: str) -> None:
+    if form == "json":
+        for reply in replies:
+            print_json(source.as_json(reply))
+    else:
+        print("\n".join(source.lines(replies)))

@@ -1,0 +1,1 @@
+"""Selects a command's group, and reaches it through a member, a client, a database or a stopped member's files."""

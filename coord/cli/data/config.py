@@ -1,0 +1,260 @@
+"""`coord get`, `put`, `delete`, `ls` and `watch`: read and write the config map through a node."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from typing import Any
+
+from coord._backends.control.client import LIST_SECONDS, ControlClient, Unreachable
+from coord._backends.control.errors import FAILED, OK, TIMEOUT, USAGE, CommandError
+from coord._consensus.machine.values import encode_value
+from coord._features.config.json_values import from_json, type_name
+from coord._platform.clock import clock
+from coord._platform.strings import decode
+from coord.cli.connection.selection import selected
+from coord.cli.data.export_file import FILE_BYTES_MAX
+from coord.cli.data.watch_events import watch_events
+from coord.cli.flags import add_node_arguments, add_timeout, seconds
+from coord.cli.output import complain, print_json, print_value, printable, report, show_value
+from coord.cli.subparsers import Subparsers
+from coord.errors import ErrorKind
+
+_PYTHON_CONSTANTS = b"True", b"False", b"None"
+_SPELLING = "In JSON, write true, false or null."
+
+
+def add_parser(subparsers: Subparsers) -> None:
+    parser = subparsers.add_parser(
+        "get",
+        help="print a key's value; exits with 1 if the key does not exist",
+        description="Print a key's value. Strings and bytes are printed unchanged, and other types as JSON.",
+    )
+    parser.add_argument("key", metavar="KEY")
+    parser.add_argument("--linearizable", action="store_true", help="confirm with a quorum that the value is current")
+    parser.add_argument(
+        "--json", action="store_true", help='print the value as JSON, to distinguish "false" from false'
+    )
+    add_timeout(parser)
+    add_node_arguments(parser)
+    parser.set_defaults(func=get)
+
+    parser = subparsers.add_parser("put", help="set a key and print its new revision")
+    parser.add_argument("key", metavar="KEY")
+    parser.add_argument("value", metavar="VALUE", help="a string, or JSON if --json is set; pass - to read from stdin")
+    parser.add_argument("--json", action="store_true", help="parse the value as JSON")
+    parser.add_argument(
+        "--if-revision", type=int, metavar="N", help="write only if the key is at revision N; 0 means it must not exist"
+    )
+    parser.add_argument(
+        "--ttl", type=seconds, metavar="DURATION", help="expire the key after at least this time, such as 5m"
+    )
+    parser.add_argument("--previous", action="store_true", help="print the old value as JSON, instead of the revision")
+    add_timeout(parser)
+    add_node_arguments(parser)
+    parser.set_defaults(func=put)
+
+    parser = subparsers.add_parser("delete", help="delete a key; exits with 1 if the key does not exist")
+    parser.add_argument("key", metavar="KEY")
+    parser.add_argument("--if-revision", type=int, metavar="N", help="delete the key only if it is at revision N")
+    parser.add_argument("--previous", action="store_true", help="print the old value as JSON")
+    add_timeout(parser)
+    add_node_arguments(parser)
+    parser.set_defaults(func=delete)
+
+    parser = subparsers.add_parser("ls", help="list keys, optionally with their values")
+    parser.add_argument("prefix", metavar="PREFIX", nargs="?", default="")
+    parser.add_argument("--values", action="store_true", help="include the values; with -o json, print an object")
+    add_node_arguments(parser)
+    parser.set_defaults(func=ls)
+
+    parser = subparsers.add_parser("watch", help="print the current keys, then every change, until Ctrl-C")
+    parser.add_argument("prefix", metavar="PREFIX", nargs="?", default="")
+    parser.add_argument(
+        "--from-revision", type=int, metavar="N", help="print the changes since revision N instead of the current state"
+    )
+    parser.add_argument("--exact", action="store_true", help="treat PREFIX as an exact key")
+    parser.add_argument("--changes-only", action="store_true", help="print only changes, not the current state")
+    parser.add_argument("--timeout", type=seconds, metavar="DURATION", help="stop after this time, such as 5m")
+    add_node_arguments(parser)
+    parser.set_defaults(func=watch)
+
+
+def get(args: argparse.Namespace) -> int:
+    with selected(args).connect(writes=False) if args.linearizable else selected(args).read() as client:
+        return print_entry(args, client.call("get", args.timeout, key=args.key, linearizable=args.linearizable))
+
+
+def print_entry(args: argparse.Namespace, entry: dict[str, Any] | None) -> int:
+    if entry is None:
+        raise CommandError(f"key {args.key!r} does not exist", FAILED)
+    value = entry["value"]
+    if args.output == "json":
+        print_json(entry)
+    elif args.json:
+        print_json(value)
+    else:
+        print_value(value)
+    return OK
+
+
+def put(args: argparse.Namespace) -> int:
+    value = value_of(args)
+    with selected(args).connect() as client:
+        if args.previous:
+            old, revision = _swap(args, client, "put", value=value, ttl=args.ttl)
+        else:
+            old = _peek(args, client)
+            revision = client.call(
+                "put", args.timeout, key=args.key, value=value, revision=args.if_revision, ttl=args.ttl
+            )
+    if old is not None:
+        advice = "" if args.json else " To store another type, pass --json and a value such as false or 5."
+        warn_about_type(args.key, old["value"], value, advice)
+    result = {"key": args.key, "revision": revision}
+    return _report_previous(args, result, old) if args.previous else report(args, result, [str(revision)])
+
+
+def warn_about_type(key: str, old: object, new: object, advice: str = "") -> None:
+    """Warn if the types differ. The values may be secrets, and are not printed."""
+    if type(old) is not type(new):
+        complain(f"The type of {key!r} changes from {type_name(old)} to {type_name(new)}.{advice}")
+
+
+def _peek(args: argparse.Namespace, client: ControlClient) -> Any:
+    """Return the key's entry without waiting for a quorum. Return None if the key is absent or the read is refused."""
+    try:
+        return client.call("get", args.timeout, key=args.key, linearizable=False)
+    except CommandError as error:
+        if isinstance(error, Unreachable) or error.code not in (FAILED, USAGE):
+            raise
+        return None  # the write reports its own error
+
+
+def _swap(args: argparse.Namespace, client: ControlClient, operation: str, **arguments: Any) -> tuple[Any, Any]:
+    """Run a write. Return exactly the entry that it replaced, or None, and the write's result."""
+    deadline = clock() + args.timeout
+    while True:
+        old = client.call("get", args.timeout, key=args.key, linearizable=True)
+        revision = args.if_revision
+        if revision is None:
+            revision = 0 if old is None else old["revision"]
+        try:
+            return old, client.call(operation, args.timeout, key=args.key, revision=revision, **arguments)
+        except CommandError as error:
+            if args.if_revision is not None or error.kind != ErrorKind.COMPARISON_FAILED or clock() >= deadline:
+                raise
+
+
+def _report_previous(args: argparse.Namespace, result: dict[str, Any], old: dict[str, Any] | None) -> int:
+    if old is None:
+        return report(args, result, [])
+    print_json({**result, "previous": old["value"]} if args.output == "json" else old["value"])
+    return OK
+
+
+def value_of(args: argparse.Namespace) -> Any:
+    """Return the value to write, from the command line or from stdin."""
+    data = _read_stdin() if args.value == "-" else args.value.encode()
+    if args.json:
+        try:
+            value = from_json(decode(data))
+        except ValueError as error:
+            advice = _SPELLING if data in _PYTHON_CONSTANTS else "Omit --json to store it as a string."
+            raise CommandError(f"VALUE is not valid JSON: {error}. {advice}", USAGE) from error
+        encode_value(value)  # raises an error that identifies any part that cannot be stored
+        return value
+    encode_value(data)  # a member would drop the connection instead of refusing a huge value
+    try:
+        text = data.decode()
+    except UnicodeDecodeError:
+        return data
+    if _looks_like_json(text):
+        complain(f"{args.key!r} will be set to a string. To parse the value as JSON, use --json.")
+    elif data in _PYTHON_CONSTANTS:
+        complain(f"{args.key!r} will be set to a string. To store another type, use --json. {_SPELLING}")
+    return text
+
+
+def _read_stdin() -> bytes:
+    if sys.stdin is None or sys.stdin.isatty():
+        raise CommandError("VALUE is '-', but stdin is closed or is a terminal. Pipe the value into stdin.", USAGE)
+    data = sys.stdin.buffer.read(FILE_BYTES_MAX + 1)
+    if len(data) > FILE_BYTES_MAX:
+        raise CommandError(
+            f"stdin has more than {FILE_BYTES_MAX} bytes, far above max_value_bytes. Nothing was changed."
+        )
+    return data
+
+
+def _looks_like_json(text: str) -> bool:
+    """Return whether `text` parses as a JSON value other than a string, such as `false` or `3`."""
+    try:
+        return not isinstance(from_json(text), str)
+    except ValueError:
+        return False
+
+
+def delete(args: argparse.Namespace) -> int:
+    with selected(args).connect() as client:
+        if args.previous:
+            old, existed = _swap(args, client, "delete")
+        else:
+            old = None
+            existed = client.call("delete", args.timeout, key=args.key, revision=args.if_revision)
+    _report_previous(args, {"key": args.key, "deleted": existed}, old)
+    if not existed:
+        raise CommandError(f"key {args.key!r} does not exist, so nothing was deleted", FAILED)
+    return OK
+
+
+def ls(args: argparse.Namespace) -> int:
+    with selected(args).read() as client:
+        if args.values:
+            items = dict(client.stream("items", reply_timeout=LIST_SECONDS, prefix=args.prefix))
+            return report(args, items, (f"{printable(key)} = {show_value(value)}" for key, value in items.items()))
+        keys = client.rows("ls", prefix=args.prefix)
+    return report(args, keys, map(printable, keys))
+
+
+def is_older_member(args: argparse.Namespace, client: ControlClient) -> bool:
+    """Return whether `client` is served by release 0.5.0 or older. With endpoints, this process serves it."""
+    return not selected(args).endpoints and "read_settings" not in client.call("status").get("operations", ())
+
+
+def check_release(args: argparse.Namespace, client: ControlClient, action: str) -> None:
+    """Raise CommandError if an older member serves `client`, and so cannot perform `action`."""
+    if is_older_member(args, client):
+        raise CommandError(
+            f"The member cannot {action}, because it runs an older release. Nothing was changed. "
+            "Restart it with this release, or connect with --endpoints."
+        )
+
+
+def watch(args: argparse.Namespace) -> int:
+    try:
+        started_at = clock()
+        client, is_new = selected(args).connect_for_watch()
+        initial = is_new or not args.changes_only  # all keys of a new group are changes
+        timeout = max(0.0, started_at + args.timeout - clock()) if is_new and args.timeout else args.timeout
+        with client:
+            if args.from_revision is not None and is_older_member(args, client):
+                complain(
+                    "Changes may be missing. The member runs an older release, which sends only the latest change of "
+                    "each key. Restart it with this release, or connect with --endpoints."
+                )
+            for event in watch_events(client, args.prefix, args.from_revision, initial, timeout):
+                if args.exact and event["key"] != args.prefix:
+                    continue
+                if args.output == "json":
+                    print_json(event)
+                else:
+                    shown = "" if event["kind"] == "delete" else f" = {show_value(event['value'])}"
+                    print(f"{event['revision']}  {event['kind']}  {printable(event['key'])}{shown}", flush=True)
+    except KeyboardInterrupt:
+        return OK
+    except CommandError as error:
+        # The node never times out a watch, so this timeout comes from --timeout.
+        if error.code != TIMEOUT or args.timeout is None:
+            raise
+    return OK

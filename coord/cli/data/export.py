@@ -1,0 +1,246 @@
+"""`coord export` and `coord import`: copy settings between the config map and a JSON file."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import sys
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from coord._backends.control.client import LIST_SECONDS, ControlClient
+from coord._backends.control.errors import FAILED, OK, USAGE, CommandError
+from coord._consensus.machine.limits import RECORD_OVERHEAD_BYTES
+from coord._consensus.machine.values import decode_value
+from coord._features.config.json_values import to_json
+from coord._features.config.settings import Setting
+from coord.cli.connection.selection import selected
+from coord.cli.data.config import check_release, warn_about_type
+from coord.cli.data.export_file import FILE_BYTES_MAX, KEYS_MAX, format_file, parse_file
+from coord.cli.flags import add_node_arguments, add_timeout
+from coord.cli.output import complain, needs_ascii, printable, report
+from coord.cli.subparsers import Subparsers
+
+#: The characters that commonly separate the levels of a key.
+_SEPARATORS = "/.:"
+
+
+def add_parser(subparsers: Subparsers) -> None:
+    parser = subparsers.add_parser(
+        "export",
+        help="print the settings as a JSON file",
+        description="Print the keys at one revision as JSON. Omits coord's own keys, and ephemeral and expiring keys.",
+    )
+    parser.add_argument("prefix", metavar="PREFIX", nargs="?", default="")
+    add_timeout(parser)
+    add_node_arguments(parser)
+    parser.set_defaults(func=export)
+
+    parser = subparsers.add_parser("import", help="write the settings in a JSON file that differ")
+    parser.add_argument("file", metavar="FILE", help="a JSON object of keys and values; pass - to read from stdin")
+    parser.add_argument("--dry-run", action="store_true", help="print the differences with their values; write nothing")
+    parser.add_argument("--prune", metavar="PREFIX", help="also delete the settings under PREFIX that FILE lacks")
+    add_timeout(parser)
+    add_node_arguments(parser)
+    parser.set_defaults(func=import_)
+
+
+def export(args: argparse.Namespace) -> int:
+    with selected(args).read() as client:
+        check_release(args, client, "export or import settings")
+        stored = _read(client, args.prefix, args.timeout)
+    values = {key: decode_value(value) for key, value, _ in stored.values() if value is not None}
+    text = format_file(values, ascii_only=needs_ascii())
+    print(text)
+    if not values:
+        complain(f"The export is empty, because no setting starts with {args.prefix!r}.")
+    elif len(values) > KEYS_MAX or len(text.encode()) >= FILE_BYTES_MAX:
+        complain("The export is too large for `coord import`. Export each prefix to a file of its own.")
+    return OK
+
+
+def import_(args: argparse.Namespace) -> int:
+    if args.prune == "":  # usually an unset shell variable
+        raise _refusal(repr(args.file), "the prefix of --prune is empty", "Pass a prefix, such as flags/")
+    wanted = _load(args.file)
+    if args.prune is not None:
+        _check_nesting(args.file, wanted, args.prune)
+    with selected(args).read() if args.dry_run else selected(args).connect() as client:
+        check_release(args, client, "export or import settings")
+        stored = _read_keys(client, list(wanted), args.timeout)
+        if args.prune is not None:
+            stored |= _read(client, args.prune, args.timeout)
+        changes = _differences(wanted, stored, args.prune)
+        limits = client.call("write_limits", args.timeout)
+        _check_values(changes, limits)
+        batches = _batches(changes, limits)
+        _check_totals(batches, stored, limits)
+        rows = [_describe(change, stored.get(change.key)) for change in changes]
+        for row in rows:
+            if row["kind"] == "change":
+                warn_about_type(row["key"], row["previous"], row["value"])
+        if args.prune is not None and not any(key.startswith(args.prune) for key in wanted):
+            complain(f"The file has no key under {args.prune!r}, so --prune deletes every setting with that prefix.")
+        if len(batches) > 1:
+            complain(
+                f"This import is not atomic, because its {len(changes)} changes need {len(batches)} transactions. "
+                "If it is interrupted, run it again."
+            )
+        if not args.dry_run:
+            _write(client, batches, args.timeout)
+            rows = [{"kind": row["kind"], "key": row["key"]} for row in rows]  # keeps secrets out of deployment logs
+    return report(args, {"atomic": len(batches) <= 1, "changes": rows}, map(_line, rows) if rows else ["no changes"])
+
+
+def _load(path: str) -> dict[str, bytes]:
+    try:
+        if path != "-":
+            with open(path, "rb") as file:
+                return parse_file(file.read(FILE_BYTES_MAX + 1))
+        if sys.stdin is None or sys.stdin.isatty():
+            raise CommandError("FILE is '-', but stdin is closed or is a terminal. Pipe the file into stdin.", USAGE)
+        return parse_file(sys.stdin.buffer.read(FILE_BYTES_MAX + 1))
+    except OSError as error:
+        raise _refusal(repr(path), error.strerror or str(error), "Check the path") from error
+    except ValueError as error:
+        reason = str(error).partition(" Nothing was changed.")[0].removesuffix(".")
+        raise _refusal(repr(path), reason, "Correct the file") from error
+    except MemoryError:
+        raise _refusal(repr(path), "it does not fit in memory", "Shorten its values, or split it by prefix") from None
+
+
+def _check_nesting(path: str, wanted: Mapping[str, bytes], prefix: str) -> None:
+    """Warn if the file nests the keys under `prefix` in an object. Refuse it if pruning would leave none of them."""
+    for key, value in wanted.items():
+        if prefix.startswith(key) and (flat := _flattened_key(key, decode_value(value), prefix)):
+            cause = f"{key!r} is a nested object, which is stored as one key with a dict value"
+            remedy = f"To import separate settings, write each key in full, such as {to_json(flat):.200}"
+            if not any(other.startswith(prefix) for other in wanted):
+                raise _refusal(repr(path), f"{cause}, so --prune would delete every setting under {prefix!r}", remedy)
+            complain(f"{cause}, so --prune does not keep the settings that it names. {remedy}.")
+
+
+def _flattened_key(key: str, value: object, prefix: str) -> str | None:
+    """Return a key under `prefix` that flattening `value` would produce, if there is one."""
+    if not isinstance(value, dict) or not prefix.startswith(key):
+        return None
+    for separator in _SEPARATORS:
+        for name, item in value.items():
+            flat: str = key.removesuffix(separator) + separator + name
+            if flat.startswith(prefix):
+                return flat
+            if found := _flattened_key(flat, item, prefix):
+                return found
+    return None
+
+
+def _refusal(subject: str, reason: str, remedy: str, code: int = USAGE) -> CommandError:
+    return CommandError(f"Cannot import {subject}: {reason}. Nothing was changed. {remedy}.", code)
+
+
+def _read(client: ControlClient, prefix: str, timeout: float) -> dict[str, Setting]:
+    rows = client.stream("read_settings", reply_timeout=timeout + LIST_SECONDS, prefix=prefix, timeout=timeout)
+    return {row[0]: Setting(*row) for row in rows}
+
+
+def _read_keys(client: ControlClient, keys: list[str], timeout: float) -> dict[str, Setting]:
+    """Return the stored state of `keys`, and possibly of other keys."""
+    try:
+        return _read(client, os.path.commonprefix(keys), timeout) if keys else {}  # noqa: RUF071 (not file paths)
+    except CommandError as error:
+        if error.code != FAILED:
+            raise
+    # The client may have the permission for each key, but not for their common prefix.
+    return {found.key: found for key in keys for found in _read(client, key, timeout).values()}
+
+
+def _differences(wanted: Mapping[str, bytes], stored: Mapping[str, Setting], prune: str | None) -> list[Setting]:
+    """Return the writes. Deletions come last, so that an interrupted import cannot lose a renamed key."""
+    changes = []
+    for key, value in sorted(wanted.items()):
+        old = stored.get(key)
+        if old is None:
+            changes.append(Setting(key, value, 0))
+        elif old.value is None:
+            reason = "the stored key is ephemeral or has a TTL"
+            raise _refusal(repr(key), reason, "Remove the key from the file, or delete it first", FAILED)
+        elif old.value != value:
+            changes.append(Setting(key, value, old.revision))
+    for key, old in sorted(stored.items()):
+        if prune is not None and key.startswith(prune) and key not in wanted and old.value is not None:
+            changes.append(Setting(key, None, old.revision))
+    return changes
+
+
+def _size(setting: Setting) -> int:
+    return len(setting.key.encode()) + len(setting.value or b"")
+
+
+def _check_values(changes: Sequence[Setting], limits: Mapping[str, float]) -> None:
+    for key, value, _ in changes:
+        if value is not None and len(value) > limits["value_bytes"]:
+            reason = f"its value has {len(value)} bytes, but max_value_bytes={limits['value_bytes']}"
+            raise _refusal(repr(key), reason, "Shorten or split the value")
+
+
+def _check_totals(
+    batches: Sequence[Sequence[Setting]], stored: Mapping[str, Setting], limits: Mapping[str, float]
+) -> None:
+    """Refuse an import that is known to overfill the group. Keys that were not read may still fill it."""
+    sizes = {key: _size(setting) for key, setting in stored.items() if setting.value is not None}
+    for batch in batches:
+        if all(change.value is None for change in batch):
+            return  # only deletions remain
+        for change in batch:
+            if change.value is None:
+                del sizes[change.key]
+            else:
+                sizes[change.key] = _size(change)
+        totals = {"keys": len(sizes), "state_bytes": sum(sizes.values()) + len(sizes) * RECORD_OVERHEAD_BYTES}
+        for name, total in totals.items():
+            if total > limits[name]:
+                reason = f"the settings would exceed max_{name}={limits[name]}"
+                raise _refusal("the file", reason, "Import fewer keys, delete old keys first, or raise the limit")
+
+
+def _batches(changes: Sequence[Setting], limits: Mapping[str, float]) -> list[list[Setting]]:
+    """Split `changes` into transactions."""
+    batches: list[list[Setting]] = []
+    room = 0.0
+    for change in changes:
+        if _size(change) > room or len(batches[-1]) == limits["operations"]:
+            batches.append([])
+            room = limits["transaction_bytes"]
+        batches[-1].append(change)
+        room -= _size(change)
+    return batches
+
+
+def _write(client: ControlClient, batches: Sequence[Sequence[Setting]], timeout: float) -> None:
+    written = 0
+    for batch in batches:
+        state = f"Earlier transactions have applied {written} changes." if written else "Nothing was changed."
+        try:
+            conflict = client.call("write_settings", timeout, changes=batch)
+        except CommandError as error:
+            if not written:
+                raise
+            text = f"A transaction failed ({error}). {state} Remove the cause, and run the import again."
+            raise CommandError(text, error.code) from error
+        if conflict is not None:
+            raise CommandError(
+                f"Another client changed {conflict!r} during the import. {state} "
+                "Review the differences with --dry-run, and run the import again."
+            )
+        written += len(batch)
+
+
+def _describe(change: Setting, old: Setting | None) -> dict[str, Any]:
+    kind = "add" if old is None else "delete" if change.value is None else "change"
+    encoded = {"previous": None if old is None else old.value, "value": change.value}
+    return {"kind": kind, "key": change.key, **{name: decode_value(data) for name, data in encoded.items() if data}}
+
+
+def _line(row: Mapping[str, Any]) -> str:
+    values = " -> ".join(to_json(row[name]) for name in ("previous", "value") if name in row)
+    return f"{row['kind']:<6}  {printable(row['key'])}{values and ' = '}{values}"

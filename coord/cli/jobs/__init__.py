@@ -1,0 +1,1 @@
+"""The commands for background work: `coord job`, `once`, `worker` and `shards`."""

@@ -1,0 +1,236 @@
+"""`coord once ls` and `coord once run`: jobs that run once per period, for cron and shell scripts.
+
+The node holds the job's lock, and the library's `RunRecorder` records the run.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import time
+from contextlib import ExitStack
+from functools import partial
+
+from coord._backends.control.client import ControlClient, Unreachable
+from coord._backends.control.errors import FAILED, NO_QUORUM, OK, TIMEOUT, USAGE, CommandError
+from coord._features.jobs import rules
+from coord._features.jobs.recorder import RunRecorder
+from coord._features.jobs.records import DONE, GIVEN_UP, PAUSED, RAN, RESTING, RETRY_SECONDS, check_key, timestamp
+from coord._features.jobs.rules import Period
+from coord._features.usage.arguments import NAME_BYTES_MAX, check_name
+from coord._records.names import job_lock
+from coord.cli.connection.job_store import ANSWER_SECONDS, ControlStore
+from coord.cli.connection.selection import selected
+from coord.cli.flags import add_node_arguments, seconds
+from coord.cli.jobs.once_connection import connect
+from coord.cli.jobs.once_ls import ls
+from coord.cli.locks.child import Child, Signals, find
+from coord.cli.locks.init import fork_if_pid_1
+from coord.cli.locks.supervisor import TERMINATION_HELP, Lost, Supervisor, add_grace, print_notice, request_hold
+from coord.cli.output import complain
+from coord.cli.subparsers import Subparsers
+from coord.errors import Conflict
+
+#: In seconds: how long to retry recording a run's result, and the retry delay.
+_RECORD_SECONDS, _PAUSE_SECONDS = 60.0, 0.5
+
+_WHY_NOT = {
+    DONE: "already done",
+    PAUSED: "it is paused",
+    RESTING: "waiting for the retry delay",
+    GIVEN_UP: "no attempts are left",
+}
+
+_DESCRIPTION = """\
+Run the command unless job NAME has already completed for KEY, which identifies the current period. Call this on every
+machine, more often than the job is due. For example, call it every minute from cron:
+
+    * * * * *  coord once run report "$(date -u +\\%F)" -d DIR -- send-report
+
+The job is done when the command exits with 0. It is retried after any other exit code, or if coord terminated the
+command because its lock was at risk. COORD_JOB_NAME, COORD_JOB_KEY and COORD_LOCK_TOKEN are set in its environment.
+
+If the group's only member is not running, coord starts that member from DIR temporarily."""
+
+
+def add_parser(subparsers: Subparsers) -> None:
+    parser = subparsers.add_parser("once", help="run a command once per period, or list job runs")
+    commands = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
+
+    description = "List the runs of all jobs, and the next due time of each schedule."
+    parser = commands.add_parser("ls", help="list runs and schedules", description=description)
+    parser.add_argument("name", metavar="NAME", nargs="?", help="list only this job")
+    add_node_arguments(parser)
+    parser.set_defaults(func=ls)
+
+    parser = commands.add_parser(
+        "run",
+        help="run a command unless it has already succeeded in this period",
+        usage="coord once run [options] NAME KEY -- COMMAND [ARGUMENT ...]",
+        description=_DESCRIPTION,
+        epilog=f"{TERMINATION_HELP}\n\nexit codes: 0 if there was nothing to do; otherwise the command's exit code, or "
+        "128 plus the signal number if it\nwas killed, even by coord; 1 instead of 0 if the lock was lost; "
+        "2 usage error; 3 no quorum;\n126 or 127 the command cannot be run",
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    parser.add_argument("name", metavar="NAME")
+    parser.add_argument("key", metavar="KEY")
+    parser.add_argument("command", metavar="COMMAND", nargs="+")
+    parser.add_argument("--attempts", type=int, metavar="N", help="give up after N attempts; default: unlimited")
+    parser.add_argument(
+        "--retry",
+        type=seconds,
+        default=RETRY_SECONDS,
+        metavar="DURATION",
+        help=f"time between a failure and the next attempt; default: {RETRY_SECONDS:g}",
+    )
+    parser.add_argument(
+        "--backfill", action="store_true", help="treat KEY as a past period; the current period's record is not changed"
+    )
+    parser.add_argument(
+        "--create", action="store_true", help="create a single-member group if the data directory is missing or empty"
+    )
+    add_grace(parser)
+    add_node_arguments(parser)
+    parser.set_defaults(func=run)
+
+
+class _NothingToDo(CommandError):
+    """The job does not need to run now, for example because another run has completed it."""
+
+
+def _is_settled(period: Period, client: ControlClient) -> bool:
+    """Return whether the job has completed for this period and its record does not need to be updated."""
+    check = rules.check(period, ControlStore(client).read, timestamp())
+    if check.done and check.key_reused:
+        complain(rules.key_reused_warning(period))
+    return check.done and check.renewal is None
+
+
+class _CommandRun:
+    """Starts the command of one run, and turns the errors of its recorder into exit codes."""
+
+    def __init__(self, period: Period, command: list[str], store: ControlStore, signals: Signals) -> None:
+        self.recorder = RunRecorder(store, period)
+        self._period, self._command, self._store, self._signals = period, command, store, signals
+        self._started_at = 0.0
+        self._child: Child | None = None
+
+    def begin(self, sequencer: str) -> None:
+        """Record the start of the run. The job's lock must be held.
+
+        Raises _NothingToDo if the run should be skipped.
+        """
+        period, self._store.sequencer = self._period, sequencer
+        try:
+            outcome = self.recorder.begin()
+        except (CommandError, Conflict) as error:
+            code = FAILED if isinstance(error, Conflict) else NO_QUORUM if error.code == TIMEOUT else error.code
+            raise CommandError(f"job {period.name!r} was not started: {error}", code) from error
+        if outcome != RAN:
+            raise _NothingToDo(_WHY_NOT[outcome])
+
+    def start(self, token: int, sequencer: str, kill_at: float) -> Child:
+        period, self._started_at = self._period, time.monotonic()
+        names = {"COORD_JOB_NAME": period.name, "COORD_JOB_KEY": period.key, "COORD_LOCK_TOKEN": str(token)}
+        self._child = Child(self._command, names, kill_at)
+        return self._child
+
+    def end(self, code: int) -> None:
+        """Record the command's exit code. If the group is unavailable, retry until a timeout or a termination signal.
+
+        Raises CommandError if the result cannot be recorded, for example because the lock was lost.
+        """
+        now, give_up_at = timestamp(), time.monotonic() + _RECORD_SECONDS
+        assert self._child is not None
+        failure = rules.Failure(f"exit code {code}") if code else None
+        result = f"failed with exit code {code}, and" if code else "ran, but"
+        # Many programs exit with 0 on SIGTERM, although their work is unfinished. If an operator sent the signal,
+        # exit code 0 still means done, because jobs rely on finishing within the grace period.
+        if self._child.was_terminated and (code or not self._signals.received):
+            failure = failure or rules.Failure("terminated by coord")
+            result = "was terminated by coord, and"
+        self._store.count_run(self._period.name, time.monotonic() - self._started_at, failed=failure is not None)
+        while True:
+            try:
+                self._end(failure, now)
+                return
+            except CommandError as error:
+                may_pass = isinstance(error, Unreachable) or error.code in (NO_QUORUM, TIMEOUT)
+                if not may_pass or time.monotonic() >= give_up_at or self._signals.wait(_PAUSE_SECONDS):
+                    raise CommandError(
+                        f"job {self._period.name!r} {result} its result could not be recorded, so it will run "
+                        f"again: {error}",
+                        FAILED,
+                    ) from error
+
+    def _end(self, failure: rules.Failure | None, now: float) -> None:
+        stored, revision = self._store.read(self._period.path, True)
+        is_own = isinstance(stored, dict) and all(
+            stored.get(key) == self.recorder.record[key] for key in ("tries", "began")
+        )
+        if is_own and stored.get("ended") is not None:
+            return  # the run was cancelled, or only the answer to an earlier attempt was lost
+        # Without transactions, the write cannot require the hold. The record must then still belong to this run.
+        is_fenced = self._store.supports("commit")
+        if not is_fenced and not is_own:
+            raise CommandError("another run of the job has started in the meantime")
+        try:
+            self.recorder.end(failure, now, None if is_fenced else revision)
+        except Conflict as conflict:
+            raise CommandError(str(conflict)) from conflict
+
+
+def run(args: argparse.Namespace) -> int:
+    fork_if_pid_1()
+    find(args.command[0])
+    check_name(args.name, "job", NAME_BYTES_MAX)
+    check_key(args.key)
+    if args.attempts is not None and args.attempts < 1:
+        raise CommandError(f"--attempts must be at least 1, got {args.attempts}", USAGE)
+    period = Period(args.name, args.key, args.backfill, args.attempts, args.retry)
+    with Signals() as signals, ExitStack() as stack:
+        with signals.interrupting():
+            client = connect(args, period, partial(_is_settled, period))
+            if client is None:
+                return _report_skipped(args, "already done")
+            stack.enter_context(client)
+            store = ControlStore(client, is_local=selected(args).data_dir is not None)
+            job = _CommandRun(period, args.command, store, signals)
+            if job.recorder.is_done():
+                return _report_skipped(args, "already done")
+        return _run_job(args, job, client, signals)
+
+
+def _run_job(args: argparse.Namespace, job: _CommandRun, client: ControlClient, signals: Signals) -> int:
+    timeout = selected(args).try_seconds
+    request_hold(client, "lock", job_lock(args.name), wait=False, timeout=timeout)
+    supervisor = Supervisor(
+        client,
+        signals,
+        job.start,
+        grace=args.term_grace,
+        reply_timeout=timeout + ANSWER_SECONDS,
+        prepare=job.begin,
+        ended=job.end,
+    )
+    try:
+        outcome = supervisor.run()
+    except _NothingToDo as error:
+        return _report_skipped(args, str(error))
+    except Lost as error:
+        raise CommandError(f"job {args.name!r} was not started because its lock was lost: {error}", FAILED) from error
+    except CommandError as error:
+        if error.code == TIMEOUT and not isinstance(error, Unreachable):
+            return _report_skipped(args, str(error))
+        raise
+    if outcome.lost:
+        complain(f"job {args.name!r} was about to lose its lock, so the command was terminated: {outcome.why}")
+    return outcome.exit_code(signals)
+
+
+def _report_skipped(args: argparse.Namespace, why: str) -> int:
+    """Report a skipped run, but only on a terminal, because cron would send an email every minute."""
+    if sys.stderr.isatty():
+        print_notice(f"job {args.name!r} was skipped for {args.key!r}: {why}")
+    return OK

@@ -1,0 +1,147 @@
+"""Connects `coord once run` to its group. If the group's only member is stopped, the command runs that member."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import time
+from collections.abc import Callable
+from contextlib import ExitStack
+
+from coord._backends.control.client import ControlClient, Unreachable
+from coord._backends.control.errors import FAILED, USAGE, CommandError
+from coord._backends.member_config import ALONE
+from coord._consensus.storage import liveness
+from coord._consensus.storage.directory import IDENTITY, is_locked
+from coord._features.calls.caller import caller_of
+from coord._features.coordinator import Coordinator
+from coord._features.jobs.admission import waits_after_restart
+from coord._features.jobs.rules import Period
+from coord._platform.clock import clock
+from coord._platform.users import other_owner
+from coord._records.names import job_lock
+from coord.cli.connection.in_process import InProcessConnection
+from coord.cli.connection.selection import Selection, selected
+from coord.cli.connection.standby import (
+    START_SECONDS,
+    is_recovering,
+    is_standby,
+    require_single,
+    standby_worker,
+    start_stopped,
+)
+from coord.cli.connection.stopped import read_directory
+from coord.cli.connection.takeover import expects_member
+from coord.errors import Unavailable
+from coord.options import Options
+from coord.transports.socket_paths import ATTACH, socket_path
+
+#: The longest session TTL plus the longest lock-delay.
+_EXPIRY_SECONDS = 360.0
+_POLL_SECONDS = 0.1
+
+IsDone = Callable[[ControlClient], bool]
+
+
+def connect(args: argparse.Namespace, period: Period, is_done: IsDone) -> ControlClient | None:
+    """Return the connection through which to run the job.
+
+    Returns None instead of starting a worker if `is_done` is true, as it is for most calls from cron.
+    """
+    group = selected(args)
+    if group.data_dir is None:
+        if args.create:
+            raise CommandError("--create needs a data directory. Pass --data-dir DIR.", USAGE)
+        return group.connect()
+    path = os.path.realpath(group.data_dir)
+    connection = _connect_local(group, path, args.create, is_done)
+    if isinstance(connection, InProcessConnection):
+        with ExitStack() as on_error:
+            on_error.callback(connection.close)
+            _await_dead_holder(connection.node, path, job_lock(period.name))
+            _await_restart(connection.node, job_lock(period.name))
+            on_error.pop_all()
+    return connection
+
+
+def _connect_local(group: Selection, path: str, create: bool, is_done: IsDone) -> ControlClient | None:
+    deadline = clock() + START_SECONDS
+    while True:
+        try:
+            with group.connect_member(awaits_restart=False) as client:
+                if group.has_workers() and is_done(client):
+                    return None
+            return group.connect_for_program()
+        except CommandError as error:
+            if error.code != FAILED:
+                raise
+            if not is_locked(path):
+                try:
+                    return _connect_stopped(path, create, is_done)
+                except Unavailable:
+                    # Only a worker can run the member of a larger group.
+                    if not expects_member(path) or clock() >= deadline:
+                        raise
+            elif clock() >= deadline:
+                raise
+        time.sleep(_POLL_SECONDS)
+
+
+def _connect_stopped(path: str, create: bool, is_done: IsDone) -> ControlClient | None:
+    stored = read_directory(path)
+    if stored is None:
+        if not create:
+            raise Unreachable(
+                f"No member is reachable in {path!r}, and the directory has no member data that this user can read. "
+                "The job was not run. Check the path and start the application, or pass --create to create a "
+                "single-member group."
+            )
+        return InProcessConnection.owning(standby_worker(path, ALONE, "coord", Options()).start(START_SECONDS))
+    require_single(stored)
+    with InProcessConnection(stored.coordinator) as client:
+        if is_done(client):
+            return None
+    _require_shared_socket(path)
+    return start_stopped(stored, START_SECONDS)
+
+
+def _require_shared_socket(path: str) -> None:
+    """Refuse to run another user's member if that user's workers could not attach to it."""
+    owner = other_owner(os.path.join(path, IDENTITY))
+    if owner is not None and os.path.dirname(socket_path(path, ATTACH)) != path:
+        raise CommandError(
+            f"Cannot run the member in {path!r} for user {owner}. The directory cannot hold a socket, so that user's "
+            "workers would be unable to start while the job is running. Run this command as that user."
+        )
+
+
+def _await_dead_holder(worker: Coordinator, path: str, lock: str) -> None:
+    """Wait while `lock` is held by a dead process or is in its lock-delay, or a restore delays all grants.
+
+    All expire in cluster time, which advances only while a member runs. Under cron, that is normally a fraction of a
+    second per call.
+    """
+    deadline = clock() + _EXPIRY_SECONDS
+    while is_standby(path) and clock() < deadline:
+        facts = caller_of(worker).view.lock(lock)
+        blocked = facts.delays_left(shared=False) or any(_is_dead(path, hold.owner) for hold in facts.holders)
+        if not blocked and not is_recovering(worker):
+            return
+        time.sleep(_POLL_SECONDS)
+
+
+def _await_restart(worker: Coordinator, lock: str) -> None:
+    """Wait while a reboot delays all grants, even if the application's workers are running the member."""
+    caller = caller_of(worker)
+    deadline = clock() + _EXPIRY_SECONDS
+    while not caller.view.lock(lock).ready and waits_after_restart(caller) and clock() < deadline:
+        time.sleep(_POLL_SECONDS)
+
+
+def _is_dead(path: str, owner: str) -> bool:
+    """Return whether `owner` is a client whose process has exited.
+
+    A standby member serves only clients that hold a liveness lock, so a client without that lock is dead.
+    """
+    _, is_client, instance = owner.rpartition("~")
+    return bool(is_client) and not liveness.is_held(path, instance)

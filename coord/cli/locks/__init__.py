@@ -1,0 +1,1 @@
+"""The commands for locks, elections and sessions, and the supervisor of the programs that they run."""

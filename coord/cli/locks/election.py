@@ -1,0 +1,99 @@
+"""`coord election`: lists the application's elections, and transfers their leadership."""
+
+from __future__ import annotations
+
+import argparse
+from functools import partial
+from typing import Any
+
+from coord._backends.control.client import LIST_SECONDS, ControlClient
+from coord._backends.control.errors import TIMEOUT, USAGE, CommandError
+from coord._consensus.machine.commands import OWNER_BYTES_MAX
+from coord._consensus.wire.owner_names import shown
+from coord._features.elections.transfers.listing import ElectionRow
+from coord._features.elections.transfers.operation import NoAnswer, transfer
+from coord._features.usage.arguments import check_name
+from coord._platform.strings import printable
+from coord._records.election_transfer import WAIT_SECONDS_MAX
+from coord._records.names import ELECTION_NAME_BYTES_MAX
+from coord.cli.connection.job_store import ANSWER_SECONDS, ControlStore
+from coord.cli.connection.selection import selected
+from coord.cli.data.config import check_release
+from coord.cli.flags import add_node_arguments, seconds
+from coord.cli.output import report, table
+from coord.cli.subparsers import Subparsers
+
+
+def add_parser(subparsers: Subparsers) -> None:
+    group = subparsers.add_parser("election", help="list elections, or move the leadership of one")
+    commands = group.add_subparsers(title="commands", metavar="COMMAND", required=True)
+
+    parser = commands.add_parser("ls", help="list each election's leader and candidates")
+    add_node_arguments(parser)
+    parser.set_defaults(func=_ls)
+
+    parser = commands.add_parser(
+        "transfer",
+        help="move the leadership to another candidate",
+        description="Ask the leader to stop its work, and wait until its successor leads. The old leader stays a "
+        "candidate.",
+    )
+    parser.add_argument("name", metavar="NAME")
+    parser.add_argument(
+        "--to",
+        metavar="CANDIDATE",
+        help="a process or a host; default: the next candidate, on another host if possible",
+    )
+    parser.add_argument(
+        "--timeout", type=seconds, default=60.0, metavar="DURATION", help="how long to wait; default: 60"
+    )
+    add_node_arguments(parser)
+    parser.set_defaults(func=_transfer)
+
+
+def _ls(args: argparse.Namespace) -> int:
+    with selected(args).read() as client:
+        check_release(args, client, "list candidates")
+        elections = [_as_json(election) for election in _list(client, None)]
+    header = "ELECTION", "LEADER", "FOR", "TOKEN", "CANDIDATES"
+    return report(args, elections, table(header, list(map(_cells, elections))) if elections else ["no elections"])
+
+
+def _transfer(args: argparse.Namespace) -> int:
+    check_name(args.name, "election", ELECTION_NAME_BYTES_MAX)
+    if args.to is not None:
+        check_name(args.to, "candidate", OWNER_BYTES_MAX)
+    if not 0 < args.timeout <= WAIT_SECONDS_MAX:
+        raise CommandError("--timeout is out of range. Pass a duration above 0, and of at most one day.", USAGE)
+    group = selected(args)
+    group.timeout = None  # --timeout is for the transfer, and must not change how long connecting may take
+    with group.connect_existing() as client:
+        check_release(args, client, "list candidates")
+        try:
+            handover = transfer(ControlStore(client), partial(_list, client), args.name, args.to, args.timeout)
+        except NoAnswer as error:
+            raise CommandError(str(error), TIMEOUT) from None
+    return report(args, handover._asdict(), [printable(handover.describe())])
+
+
+def _list(client: ControlClient, name: str | None) -> list[ElectionRow]:
+    with client.another() as fresh:  # a member closes idle connections
+        return list(fresh.stream("elections", reply_timeout=LIST_SECONDS, name=name, timeout=ANSWER_SECONDS))
+
+
+def _as_json(election: ElectionRow) -> dict[str, Any]:
+    leader = election["leader"]
+    return {
+        "name": election["name"],
+        "leader": leader and shown(leader["owner"]),
+        "token": leader and leader["token"],
+        "held_s": leader and leader["held_s"],
+        "candidates": [shown(candidate["owner"]) for candidate in election["candidates"]],
+    }
+
+
+def _cells(election: dict[str, Any]) -> list[str]:
+    term = ["-", "-", "-"]
+    if election["leader"]:
+        term = [election["leader"], f"{election['held_s']:.0f} s", str(election["token"])]
+    return [election["name"], *term, ", ".join(election["candidates"]) or "-"]

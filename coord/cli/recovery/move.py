@@ -1,0 +1,208 @@
+"""`coord move`: migrates a group to etcd or PostgreSQL, or undoes an incomplete move.
+
+The steps are: claim the group's name at the destination, close the group, wait for its holds to end, copy the data,
+hand over, and open the new group. The command keeps no state, and each step is conditional on the attempt in which it
+started. Before the handover, the group's log arbitrates between a move and an undo, so an undo does not need the
+destination. After the handover, the claim arbitrates.
+
+`coord._consensus.machine.move` implements the closed group, and `coord.cli.recovery.move_target` describes the
+destination.
+"""
+
+from __future__ import annotations
+
+import argparse
+import time
+from contextlib import AbstractContextManager, closing, nullcontext
+
+from coord._backends.control.errors import TIMEOUT, USAGE, CommandError, exit_code
+from coord._backends.extras import loading
+from coord._backends.settings import merge
+from coord._backends.stores import is_postgres_url
+from coord._consensus.machine.commands import CLOSED, HANDED_OVER, OPEN
+from coord._consensus.machine.move import MoveProgress
+from coord._consensus.storage.directory import is_locked
+from coord._platform.clock import clock
+from coord.cli.connection.selection import selected
+from coord.cli.connection.standby import start_stopped
+from coord.cli.connection.stopped import read_directory
+from coord.cli.flags import add_node_arguments, add_timeout, seconds
+from coord.cli.output import complain, printable, report
+from coord.cli.recovery.move_target import NamespaceClaim, Target
+from coord.cli.subparsers import Subparsers
+from coord.errors import CoordError
+
+#: Seconds between checks for remaining holds.
+_POLL_SECONDS = 0.5
+
+
+def add_parser(subparsers: Subparsers) -> None:
+    parser = subparsers.add_parser(
+        "move",
+        help="close the group and migrate its data to PostgreSQL or etcd",
+        description="Close the group to writes and lock grants, wait until all locks are released, and copy its data "
+        "to PostgreSQL or etcd. An interrupted move can be repeated or undone.",
+    )
+    parser.add_argument(
+        "--to",
+        metavar="ADDRESS",
+        help="a postgresql:// URL, or etcd://HOST:PORT,...; the address is shown to clients without its credentials",
+    )
+    parser.add_argument("--undo", action="store_true", help="reopen the group, unless the move is complete")
+    parser.add_argument(
+        "--without-registers", action="store_true", help="move the group without its registers and decisions"
+    )
+    parser.add_argument(
+        "--wait", type=seconds, default=300.0, metavar="DURATION", help="how long to wait for held locks; default: 300"
+    )
+    add_timeout(parser)
+    add_node_arguments(parser)
+    parser.set_defaults(func=run)
+
+
+def run(args: argparse.Namespace) -> int:
+    if not (args.to or args.undo):
+        raise CommandError("Pass --to with a postgresql:// or etcd:// address, or pass --undo.", USAGE)
+    with _running_member(args):
+        mover, to = _Mover(args), None
+        if args.undo:
+            mover.undo()
+        else:
+            to = mover.move()
+    state = f"has moved to {printable(to)}" if to else "is open"
+    return report(args, {"group": mover.group, "to": to}, [f"group {mover.group!r} {state}"])
+
+
+def _running_member(args: argparse.Namespace) -> AbstractContextManager[object]:
+    """Run the group's only member in this process if the application is stopped."""
+    path = selected(args).data_dir
+    if path is None or is_locked(path) or (stored := read_directory(path)) is None:
+        return nullcontext()
+    return start_stopped(stored, args.timeout)
+
+
+class _Mover:
+    """Runs a move or an undo. Each step reconnects, because the member closes idle connections during a long copy."""
+
+    def __init__(self, args: argparse.Namespace) -> None:
+        self._args = args
+        self._seen = self._query()
+        self._attempt = self._seen.attempt
+        with selected(args).connect() as client:
+            status = client.call("status")
+        self.group: str = status["group"]
+        self._source: str = status["cluster_id"]
+
+    def move(self) -> str:
+        """Run the move. Return the address to which the old group now redirects its clients."""
+        with closing(self._target()) as target:
+            if self._seen.stage == OPEN:
+                self._close(target)
+            claim = target.find(self._seen.claim)
+            self._check_attempt(claim)
+            try:
+                if self._seen.stage == CLOSED:
+                    self._hand_over(target, claim)
+                if self._seen.stage == HANDED_OVER and self._seen.attempt == self._attempt:
+                    target.open(claim)
+            except (CommandError, CoordError) as error:
+                remedy = "The group stays closed. Repeat the move, or pass --undo."
+                raise CommandError(f"{str(error).rstrip('.')}. {remedy}", exit_code(error)) from error
+            claim = target.find(claim.id)
+            self._check_attempt(claim)
+            if not claim.opened:
+                raise CommandError(f"The move is incomplete: its marker in {target.address} changed. Repeat it.")
+        return self._seen.to
+
+    def _close(self, target: Target) -> None:
+        self._check_registers()
+        # Claim before closing: callers switch once the group is closed, while others may still hold locks here.
+        claim = target.claim(self._source, self._attempt)
+        self._check_attempt(claim)
+        if claim.opened and self._query().stage == OPEN:
+            raise CommandError(f"{target.address} has data from a copy of this group. Nothing was changed.")
+        self._step(CLOSED, target.address, claim.id)
+        self._check_attempt(claim)
+
+    def _hand_over(self, target: Target, claim: NamespaceClaim) -> None:
+        self._await_holds()
+        if (self._seen.attempt, self._seen.stage) == (self._attempt, CLOSED):
+            self._check_registers()
+            if target.copy(claim, self._seen):
+                self._step(HANDED_OVER, self._seen.to, claim.id)
+
+    def _await_holds(self) -> None:
+        deadline, reported = clock() + self._args.wait, ""
+        while self._seen.attempt == self._attempt and (awaited := _awaited(self._seen)):
+            if clock() >= deadline:
+                raise CommandError(f"Timed out after {self._args.wait:g} s waiting for {awaited}", TIMEOUT)
+            if awaited != reported:
+                complain(f"the group is closed; waiting for {(reported := awaited)}")
+            time.sleep(_POLL_SECONDS)
+            self._seen = self._query()
+
+    def undo(self) -> None:
+        while self._seen.attempt == self._attempt:
+            if self._seen.stage == HANDED_OVER:
+                with closing(self._target()) as target:
+                    if target.reset_claim(target.find(self._seen.claim), self._source, self._attempt + 1).opened:
+                        raise CommandError(f"The move is complete and cannot be undone. Use {target.address}.")
+            # Do this even if the group is open, because another `coord move` may be about to close it.
+            self._step(OPEN)
+        if self._seen.stage != OPEN:
+            raise CommandError(
+                "The move was undone, but another coord move has since closed the group. Find out who ran that command."
+            )
+        if self._args.to or self._seen.to:
+            self._delete_copy()
+
+    def _delete_copy(self) -> None:
+        try:
+            with closing(self._target()) as target:
+                claim = target.read_claim()
+                if claim is not None and (claim.id == self._seen.claim or claim.source == self._source):
+                    target.reset_claim(claim, self._source, self._attempt + 1)
+        except (CommandError, CoordError) as error:
+            complain(f"Copied data may remain until the next move, or until you run --undo with --to: {error}")
+
+    def _check_attempt(self, claim: NamespaceClaim) -> None:
+        if self._seen.attempt != self._attempt:
+            raise CommandError("The move was undone while this command was running. To move the group, run it again.")
+        if claim.attempt != self._attempt:
+            raise CommandError("This move was undone only at its destination. Run `coord move --undo` again.")
+
+    def _check_registers(self) -> None:
+        if self._seen.roster_epoch and not self._args.without_registers:
+            raise CommandError(
+                "The group has used registers or decisions, which cannot be moved. "
+                "Pass --without-registers to leave them behind."
+            )
+
+    def _step(self, after: str, to: str = "", claim: str = "") -> None:
+        """Advance the move to the stage `after`.
+
+        Does nothing if another process has changed the stage in the meantime.
+        """
+        self._seen = self._query(self._attempt, self._seen.stage, after, to, claim)
+
+    def _query(self, *step: int | str) -> MoveProgress:
+        with selected(self._args).connect() as client:
+            return MoveProgress(*client.call("move", self._args.timeout, step=step))
+
+    def _target(self) -> Target:
+        # Each destination needs an extra, which other commands must work without.
+        address = self._args.to or self._seen.to
+        if is_postgres_url(address):
+            with loading("PostgreSQL"):
+                from coord.cli.recovery.move_postgres import PostgresTarget
+
+            return PostgresTarget(merge({"endpoints": address, "group": self.group}, {"endpoints": "--to"}), self._args)
+        with loading("etcd"):
+            from coord.cli.recovery.move_etcd import EtcdTarget
+
+        return EtcdTarget(address, self.group, self._args)
+
+
+def _awaited(seen: MoveProgress) -> str:
+    counts = (seen.locks, "locks and elections (coord lock ls)"), (seen.transactions, "transactions (coord txn ls)")
+    return " and ".join(f"{count} of the group's {what}" for count, what in counts if count)

@@ -39,6 +39,7 @@ from coord._consensus.wire.client_messages import (
 from coord._consensus.wire.peer_messages import Keepalives
 from coord._member.clients import rate_limit
 from coord._member.clients.service import Service
+from coord._platform import logs
 from coord._platform.clock import clock
 from coord.options import KIB, MIB
 from support.node_group import QUICK, Group
@@ -70,6 +71,15 @@ def set_options(group: Group, member: str, **changes: Any) -> None:
     service = service_of(group, member)
     loop = group.nodes[member]._caller.running_loop()
     loop.call(lambda: setattr(service, "_options", replace(service._options, **changes)), MAX_WAIT)
+
+
+def test_only_the_first_rejected_client_is_logged(
+    three: Group, make_client: Maker, member: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    set_options(three, member, max_clients=1)
+    assert [make_client(f"c{number}").hello(member).state for number in range(3)] == [ATTACHED, FULL, FULL]
+    logs.flush(MAX_WAIT)
+    assert caplog.text.count("max_clients reached") == 1
 
 
 def test_max_clients(three: Group, make_client: Maker, member: str) -> None:

@@ -200,6 +200,17 @@ def test_a_peer_with_an_invalid_address_is_skipped(
     assert "'tcp://10.0.0.1' has no port" in said[0]
 
 
+def test_an_invalid_address_is_logged_again_if_its_peer_has_left_in_between(
+    socket_harness: TransportHarness, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(logs, "REPEAT_SECONDS", 0)
+    a = socket_harness.start("a")
+    for peers in ({"returning": ""}, {"returning": ""}, {}, {"returning": ""}):
+        a.transport.set_peers(peers)
+    logs.flush(MAX_WAIT)
+    assert caplog.text.count("cannot reach peer returning") == 2
+
+
 def test_without_descriptors_a_peer_is_tried_again(
     tcp_harness: TransportHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -10,13 +10,14 @@ import socket
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from functools import cache, partial
+from functools import partial
 from typing import TYPE_CHECKING
 
 from coord._platform import forks
 from coord._platform.interrupts import reraise_interrupt
 from coord._platform.logs import Log
 from coord._platform.mutexes import new_rlock
+from coord._platform.warn_once import WarnOnce
 from coord.errors import ConfigurationError
 from coord.metrics import multiprocess_files, siblings
 from coord.metrics.default_registry import Unset
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
     from coord.metrics.siblings import SiblingSource
 
 _log = Log("coord.host")
+_warned = WarnOnce()
 
 #: Held during writes to `PROMETHEUS_MULTIPROC_DIR`, where coordinators with the same name share their files.
 _mirroring = forks.ForkGuard()
@@ -77,9 +79,9 @@ def load(registry: Registry | Unset | None, address: Address | None) -> bool:
     return True
 
 
-@cache
 def warn_once(message: str) -> None:
-    _log.warning("%s", message)
+    if _warned.is_first(message):
+        _log.warning("%s", message)
 
 
 @contextmanager
@@ -223,7 +225,7 @@ class _RetriedPort:
         self._sibling = sibling
         self._waiting = True
         self._failures = 0
-        self._has_warned = False
+        self._warning = WarnOnce()
         self._lock = new_rlock()
 
     def listen(self) -> None:
@@ -236,7 +238,7 @@ class _RetriedPort:
                     self._check_resolved()
                     self._close = self._serve(self._address)
                     self._waiting = False
-                    if self._has_warned:
+                    if self._warning.has_warned():
                         _log.info("Now serving metrics and health checks on %s.", self._address.text)
         except (ConfigurationError, RuntimeError) as error:  # RuntimeError at the thread limit
             reraise_interrupt(error)
@@ -264,8 +266,7 @@ class _RetriedPort:
     def _count_failure(self, reason: str) -> None:
         is_served = self._sibling is not None and self._sibling.is_served
         self._failures = 0 if is_served else self._failures + 1
-        if self._failures >= _WARNING_ATTEMPTS and not self._has_warned:
-            self._has_warned = True
+        if self._failures >= _WARNING_ATTEMPTS and self._warning.is_first():
             _log.warning(
                 "Cannot listen on %s for metrics and health checks (%s). Coordination continues, and the port opens "
                 "as soon as it is available. Give each application its own port in metrics= or COORD_METRICS.",

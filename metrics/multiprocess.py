@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from functools import cache
 
 from prometheus_client.metrics_core import Metric
 from prometheus_client.multiprocess import MultiProcessCollector
@@ -18,6 +17,7 @@ from prometheus_client.multiprocess import MultiProcessCollector
 from coord._platform.clock import clock
 from coord._platform.forks import ForkGuard
 from coord._platform.logs import Log
+from coord._platform.warn_once import WarnOnce
 from coord.metrics import names
 from coord.metrics.collector import MetricsSource, NodeCollector
 from coord.metrics.families import LOCK
@@ -27,6 +27,7 @@ from coord.metrics.periodic_writer import PeriodicWriter
 from coord.metrics.shared import SharedSource
 
 _log = Log("coord.metrics")
+_warned = WarnOnce()
 
 _INTERVAL_SECONDS = 1.0
 #: Seconds between searches for the files of dead processes.
@@ -112,14 +113,14 @@ class MultiprocessWriter(PeriodicWriter):
             self._source.update_names(lambda table: names.pin_locks(table, is_pinned, clock()))
 
 
-@cache
 def _warn_once(cause: str, remedy: str) -> None:
-    _log.warning(
-        "Cannot write metrics to PROMETHEUS_MULTIPROC_DIR: %s. coord keeps working, but its metrics are missing there. "
-        "%s.",
-        cause,
-        remedy,
-    )
+    if _warned.is_first((cause, remedy)):
+        _log.warning(
+            "Cannot write metrics to PROMETHEUS_MULTIPROC_DIR: %s. coord keeps working, but its metrics are missing "
+            "there. %s.",
+            cause,
+            remedy,
+        )
 
 
 def _series(families: list[Metric], kind: str) -> Iterator[tuple[str, _Key, float]]:

@@ -24,6 +24,7 @@ from coord._platform import forks
 from coord._platform.clock import clock
 from coord._platform.logs import Log
 from coord._platform.threads import ReentrantEvent, is_awaited, start_thread
+from coord._platform.warn_once import WarnOnce
 from coord.metrics.by_name import MetricsReader, MetricsReading, PerNameTotals, with_labels
 from coord.metrics.families import Key, Sample
 from coord.metrics.files import MetricsDirectory, MetricsFile, ScrapeMark
@@ -74,7 +75,8 @@ class Publisher:
         #: The file's content without its timestamp, and the time since which the file is stale (infinity if it is not).
         self._written: dict[str, Any] | None = None
         self._behind_since = clock()
-        self._warned = self._closed = False
+        self._warning = WarnOnce()
+        self._closed = False
         self._pid = os.getpid()
         self._changed, self._urgent, self._tried = ReentrantEvent(), ReentrantEvent(), ReentrantEvent()
         reader.counters.listener = self._wake
@@ -157,15 +159,14 @@ class Publisher:
             finally:
                 self._write(self.file, self._content(reading, self._totals.table))
         except Exception as error:
-            if not self._warned and not self._closed:
-                self._warned = True
+            if not self._closed and self._warning.is_first():
                 _log.warning(
                     "Cannot write metrics to %s: %r. Until writes succeed, other processes report stale counts for "
                     "this process. Check the directory's free space and permissions.",
                     *(self.directory.path, error),
                 )
             return _INTERVAL_SECONDS
-        self._warned = False
+        self._warning.forget()
         # A name that stays in use must not look idle.
         return pause or (REFRESH_SECONDS if reading.holds or reading.waiting or reading.declared else None)
 

@@ -13,6 +13,7 @@ import os
 import sys
 
 from coord._platform.logs import Log
+from coord._platform.warn_once import WarnOnce
 
 if sys.platform != "win32":
     import resource
@@ -67,7 +68,7 @@ class LowDescriptorWarning:
     """Warns when the process runs low on file descriptors. It warns again only after usage has fallen."""
 
     def __init__(self) -> None:
-        self._has_warned = False
+        self._warning = WarnOnce()
 
     def check(self) -> None:
         limit = descriptor_limit()
@@ -75,9 +76,8 @@ class LowDescriptorWarning:
             return
         used = _in_use()
         if used < limit * _RECOVERED_SHARE:
-            self._has_warned = False
-        elif used >= limit * _LOW_SHARE and not self._has_warned:
-            self._has_warned = True
+            self._warning.forget()
+        elif used >= limit * _LOW_SHARE and self._warning.is_first():
             _log.warning(
                 "This process is running out of file descriptors: at least %d of %d are in use. Its member may stop if "
                 "none is left. Raise the limit (ulimit -n, or LimitNOFILE in a systemd unit), or lower max_clients.",

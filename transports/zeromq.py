@@ -25,6 +25,7 @@ import zmq
 from coord._platform import forks
 from coord._platform.dns import Lookup
 from coord._platform.logs import Log, clean_up
+from coord._platform.warn_once import WarnOnce
 from coord.errors import ConfigurationError
 from coord.transports import routes
 from coord.transports.address import Address, Target, look_up, parse_bind, parse_peers
@@ -156,7 +157,7 @@ class ZeroMQTransport:
         #: When to check next for what peers sent back.
         self._rejections_at = -math.inf
         self._events: deque[PeerEvent] = deque(maxlen=EVENTS_MAX)
-        self._unreachable_logged: set[str] = set()
+        self._unreachable_logged = WarnOnce()
         self._pid = os.getpid()
         self._closed = False
 
@@ -321,14 +322,14 @@ class ZeroMQTransport:
         if self._closed:
             return
         parsed, wrong = parse_peers(addresses)
-        self._unreachable_logged &= addresses.keys()
+        self._unreachable_logged.keep_only(addresses)
         for peer, reason in wrong.items():
             self._log_unreachable(peer, reason)
         for peer, link in list(self._links.items()):
             if parsed.get(peer) != link.address:
                 link.close()
                 del self._links[peer]
-                self._unreachable_logged.discard(peer)
+                self._unreachable_logged.forget(peer)
         services = self._services(self._poller)
         for peer, address in parsed.items():
             if peer in self._links:
@@ -393,8 +394,7 @@ class ZeroMQTransport:
                 self._log_unreachable(link.peer, f"{address.text}: {reason}. Retrying.")
 
     def _log_unreachable(self, peer: str, reason: str) -> None:
-        if peer not in self._unreachable_logged:
-            self._unreachable_logged.add(peer)
+        if self._unreachable_logged.is_first(peer):
             _log.warning("cannot reach peer %s yet: %s", peer, reason)
 
     def _auth_for(self, target: Target, key: bytes) -> Authenticator:

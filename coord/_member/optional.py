@@ -7,6 +7,7 @@ from functools import wraps
 from typing import ParamSpec, TypeVar
 
 from coord._platform.logs import Log
+from coord._platform.warn_once import WarnOnce
 
 _log = Log("coord.host")
 
@@ -16,15 +17,14 @@ T = TypeVar("T")
 
 def optional(function: Callable[P, T]) -> Callable[P, T | None]:
     """Make `function` return None instead of raising, so that its query times out. Logs each type of exception once."""
-    logged: set[type[Exception]] = set()
+    warned = WarnOnce()
 
     @wraps(function)
     def call(*arguments: P.args, **keywords: P.kwargs) -> T | None:
         try:
             return function(*arguments, **keywords)
         except Exception as error:
-            if type(error) not in logged:
-                logged.add(type(error))
+            if warned.is_first(type(error)):
                 _log.exception("A health report failed. Locks and writes continue. Please report this bug.")
             return None
 

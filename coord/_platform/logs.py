@@ -18,7 +18,6 @@ import warnings
 from collections import deque
 from collections.abc import Callable
 from contextvars import Context, copy_context
-from functools import cache
 from types import TracebackType
 
 from coord._platform import forks
@@ -27,6 +26,7 @@ from coord._platform.interrupts import Mutex, acquire_into, ignoring, interrupt_
 from coord._platform.mutexes import new_lock
 from coord._platform.strings import printable, printable_lines
 from coord._platform.tracebacks import application_traceback
+from coord._platform.warn_once import WarnOnce
 
 #: Maximum number of queued messages. Further messages are dropped and counted.
 WAITING_MAX = 1000
@@ -41,6 +41,7 @@ _DROPPED = "%d messages were dropped because a log handler was too slow."
 
 #: By name. Unlike `logging.getLogger`, a lookup here takes no lock.
 _loggers: dict[str, logging.Logger] = {}
+_disabled_warning = WarnOnce()
 
 
 class Log:
@@ -107,10 +108,9 @@ class Log:
         _writer.take(logger, record, context)
 
 
-@cache
 def _report_disabled() -> None:
     """Warn once, through a logger that did not exist yet when the application disabled the others."""
-    if not logging.getLogger("coord.logging").disabled:
+    if _disabled_warning.is_first() and not logging.getLogger("coord.logging").disabled:
         Log("coord.logging").warning(
             "coord has dropped a warning, because its loggers are disabled. Pass disable_existing_loggers=False to "
             "dictConfig or fileConfig, which Alembic's env.py also calls. To silence coord, set its logger's level."

@@ -32,6 +32,7 @@ from coord._features.signatures import JobParameters, JobResult, P, T
 from coord._platform.callbacks import check_callable, check_result, is_async
 from coord._platform.event_loops import Cancellations, Interruption, outcome_of, this_task
 from coord._platform.logs import Log
+from coord._platform.warn_once import WarnOnce
 from coord.aio.bridge import Bridge, spawn
 from coord.aio.lock import acquire
 from coord.aio.overruns import overrun_timer
@@ -152,14 +153,13 @@ class _AsyncMethod(partial[Any]):
     """
 
     job_label = ""
-    _has_warned = False
+    warning: WarnOnce
 
     def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
         try:
             asyncio.get_running_loop()
         except RuntimeError:
-            if is_inside_work() and not self._has_warned:
-                self._has_warned = True
+            if is_inside_work() and self.warning.is_first():
                 method = self.args[0].__name__
                 _log.warning(
                     "%s returns a coroutine, which does nothing unless it is awaited. It was called in a regular "
@@ -179,6 +179,7 @@ def async_methods(bridge: Bridge, controls: JobControls, label: str) -> dict[str
     methods = {name: _AsyncMethod(call, method) for name, method in controls.methods().items()}
     for method in methods.values():
         method.job_label = label
+        method.warning = WarnOnce()
     return {**methods, "sync": controls}
 
 

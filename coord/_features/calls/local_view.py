@@ -32,6 +32,7 @@ from coord._member.local_copy import FIRST_COPY_SECONDS, LocalCopy
 from coord._platform.gil import yield_gil
 from coord._platform.logs import Log
 from coord._platform.threads import is_awaited
+from coord._platform.warn_once import WarnOnce
 from coord._reporting.sessions import session_rows
 from coord.errors import Compacted, CoordError, Unavailable
 
@@ -62,7 +63,7 @@ class LocalView(ABC):
         """Create the view. It must not be used before the loop is running."""
         self._caller = caller
         self._loop = loop
-        self._warned = False
+        self._empty_warning = WarnOnce()
 
     #: Replaced by the local copy itself, so that plain reads have no overhead.
     config = _ConfigOnFirstRead()
@@ -149,8 +150,7 @@ class LocalView(ABC):
             lambda: not copy.status.is_loading(loop.clock()) or None, deadline
         ):
             raise copy.status.loading_error()
-        if copy.freshness.is_blank and not self._warned:
-            self._warned = True
+        if copy.freshness.is_blank and self._empty_warning.is_first():
             _log.warning("%s: no majority has been reachable since startup, so reads see an empty copy", loop.name)
 
     def age(self) -> float:

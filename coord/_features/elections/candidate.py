@@ -37,6 +37,7 @@ from coord._platform import forks
 from coord._platform.logs import Log
 from coord._platform.statements import contextmanager_with_backstop
 from coord._platform.threads import BRIEF_WAIT_SECONDS
+from coord._platform.warn_once import WarnOnce
 from coord._records.names import election_lock
 from coord._records.work import Work
 from coord.errors import AlreadyHeld, ClosedError
@@ -112,7 +113,7 @@ class Candidate(Owner):
         #: `close` is permanent, but a restart reopens a candidate that the stop has closed.
         self._is_closed = False
         self._is_closed_by_stop = False
-        self._has_warned_about_return = False
+        self._return_warning = WarnOnce()
         #: None once the candidate has campaigned or was closed.
         self._unused_hooks: list[mistakes.UnusedHook] | None = []
         self.stand_in = StandIn(caller, self.campaign, self._rivals) if origin is Origin.LEADER_ONLY else None
@@ -303,7 +304,7 @@ class Candidate(Owner):
             self.campaign.forget_parent()
             self.hooks.forget_threads()
             self._call = None
-            self._has_warned_about_return = False
+            self._return_warning.forget()
         self.campaign.set_wanted(False)
         self._is_closed_by_stop = False
         if campaigns:
@@ -423,8 +424,7 @@ class Candidate(Owner):
     def _warn_if_loop_ended(self, term: Term) -> None:
         """Warn if the hooks have returned early, although the options only make sense for a hook that keeps running."""
         expects_loop = self._settings.on_stuck == "abort" and self._has_volunteered and self._is_served
-        if expects_loop and not self.hooks.of_kind["on_revoked"] and not self._has_warned_about_return:
-            self._has_warned_about_return = True
+        if expects_loop and not self.hooks.of_kind["on_revoked"] and self._return_warning.is_first():
             _log.warning(
                 "%s: the on_elected hook of election %r returned before `stopping` was set. This process stays the "
                 "leader, so no standby takes over. If the hook is a main loop, pass it to Election.run(), which "

@@ -57,6 +57,7 @@ from coord._features.usage.arguments import NAME_BYTES_MAX, check_name, check_nu
 from coord._features.usage.reserved_names import warn_if_reserved
 from coord._platform.callbacks import check_result, check_sync
 from coord._platform.logs import Log
+from coord._platform.warn_once import WarnOnce
 from coord._records.job_summary import summarize
 from coord._records.job_trigger import Trigger
 from coord._records.names import KEY_LOCKS_LABEL, job_lock, key_job, set_of, slots_job, slots_label
@@ -84,7 +85,7 @@ _SKIP_REASONS = {
     PAUSED: "it is paused",
 }
 #: The logged skips, by function and outcome. Job names would make this grow without limit.
-_LOGGED_SKIPS: CallerVar[set[tuple[str, str]]] = CallerVar(set, per_run=True)
+_LOGGED_SKIPS: CallerVar[WarnOnce] = CallerVar(WarnOnce, per_run=True)
 
 
 class _Omitted(str):
@@ -353,9 +354,7 @@ class JobSettings:
         if self._lock_per_key and report.outcome in (RESTING, GIVEN_UP):
             self._warn_of_skipped_key(function, report)
             return None
-        logged = _LOGGED_SKIPS.get(self.caller)
-        if (skip := (function.label, report.outcome)) not in logged:
-            logged.add(skip)
+        if _LOGGED_SKIPS.get(self.caller).is_first((function.label, report.outcome)):
             _log.log(
                 # Most calls of a `once` job are meant to be skipped.
                 logging.WARNING if self._is_scheduled else logging.INFO,

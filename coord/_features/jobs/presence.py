@@ -26,6 +26,7 @@ from coord._features.jobs.definition import Schedule
 from coord._features.jobs.order import NO_PENALTY, RECYCLING_PENALTY, Place
 from coord._platform.logs import Log
 from coord._platform.threads import Task
+from coord._platform.warn_once import WarnOnce
 from coord._records.names import job_lock
 from coord._records.schedule_summary import declared_in
 from coord._records.timetable import serving_key, serving_owner
@@ -115,7 +116,8 @@ class Announcer:
         self._written: dict[int, list[Any] | None] = {}
         self._session = 0
         self._backoff = Backoff()
-        self._is_stale = self._in_flight = self._has_warned = self._is_denied = False
+        self._is_stale = self._in_flight = self._is_denied = False
+        self._warning = WarnOnce()
 
     @property
     def is_settled(self) -> bool:
@@ -193,8 +195,7 @@ class Announcer:
         self._backoff.failed(error, self._loop.clock())
         self._is_denied = isinstance(error, AuthenticationError)
         is_lasting = self._is_denied or isinstance(error, QuotaExceeded)
-        if is_lasting and not self._has_warned and not self._caller.jobs.stopping:
-            self._has_warned = True
+        if is_lasting and not self._caller.jobs.stopping and self._warning.is_first():
             _log.warning("Other processes cannot see that %s runs schedules: %s", self._loop.name, error)
 
 

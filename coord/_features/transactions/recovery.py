@@ -24,6 +24,7 @@ from coord._features.transactions.records import TransactionRecords, Transaction
 from coord._features.transactions.resource import Resource
 from coord._platform.logs import Log, clean_up
 from coord._platform.strings import plain
+from coord._platform.warn_once import WarnOnce
 from coord.errors import ConfigurationError, CoordError
 
 _log = Log("coord.transactions")
@@ -155,7 +156,7 @@ class RecoveryRunner:
         #: When each prepared transaction was first seen.
         self._seen: dict[str, float] = {}
         #: The transactions with an unknown outcome that were logged.
-        self._warned: set[str] = set()
+        self._warned = WarnOnce()
         self._executor.run(self._round)
 
     def _round(self) -> None:
@@ -199,7 +200,7 @@ class RecoveryRunner:
         # Ignore the marker's name, because another service may use this database under another name.
         mirrored = [id for id in marked if id not in unfinished and records.is_ours(id)]
         due = self._find_due(branch, records, prepared, unfinished)
-        self._warned &= {*prepared, *unfinished}
+        self._warned.keep_only({*prepared, *unfinished})
         errors: list[Exception] = []
         for status in due:
             try:
@@ -244,8 +245,7 @@ class RecoveryRunner:
             self._warn(id, "it is older than the commits that the group remembers")
 
     def _warn(self, id: str, reason: str) -> None:
-        if id not in self._warned:
-            self._warned.add(id)
+        if self._warned.is_first(id):
             _log.warning(
                 "%s: The outcome of transaction %s is unknown, because %s. Its branch at %r remains unfinished. Check "
                 "the data to determine the outcome. If `coord txn ls` lists the transaction, run `coord txn resolve "

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 
 from coord._features.calls.caller import Caller, CallerVar
 from coord._platform.logs import Log
+from coord._platform.warn_once import WarnOnce
 from coord._records.names import election_lock
 from coord.errors import CoordError
 
@@ -36,22 +37,16 @@ class UnusedHook:
 class _Mistakes:
     unused: dict[UnusedHook, None] = field(default_factory=dict)
     #: By election and use.
-    warned: dict[tuple[str, str], object] = field(default_factory=dict)
+    warned: WarnOnce = field(default_factory=lambda: WarnOnce(_REMEMBERED_MAX))
     next_query_at: float = -math.inf
 
 
 _MISTAKES: CallerVar[_Mistakes] = CallerVar(_Mistakes, per_run=False)
 
 
-def _is_first(caller: Caller, election: str, use: str) -> bool:
-    warned = _MISTAKES.get(caller).warned
-    own = object()  # only one of several racing threads can store its object
-    return len(warned) < _REMEMBERED_MAX and warned.setdefault((election, use), own) is own
-
-
 def warn_about_other_handle(caller: Caller, election: str, use: str) -> None:
     """Report the use of a handle that has never campaigned, in a process that has another candidate."""
-    if _is_first(caller, election, use):
+    if _MISTAKES.get(caller).warned.is_first((election, use)):
         _log.warning(
             "%s was used on a handle for election %r that has never campaigned, so it does not apply to this process's "
             "candidate. Each call of election() creates a separate candidate, as do on_leader and leader_only. Keep "
@@ -89,7 +84,7 @@ def check_elected_hooks(find_caller: Callable[[], Caller | None]) -> None:
         if loop.clock() - hook.serving_since < _UNUSED_SECONDS:
             continue
         forget_unused_hook(caller, hook)
-        if _is_first(caller, hook.election, hook.kind):
+        if _MISTAKES.get(caller).warned.is_first((hook.election, hook.kind)):
             _log.warning(
                 "The on_elected hook of election %r cannot run, because its candidate has not campaigned after %g s. "
                 "Call volunteer() on the same handle. Each call of election() creates a separate candidate. A "
@@ -103,14 +98,14 @@ def check_call_before_serving(caller: Caller, election: str) -> None:
     """Report a `leader_only` call that was skipped before serving has started, if there is no leader. May block."""
     mistakes = _MISTAKES.get(caller)
     now = caller.running_loop().clock()
-    if now < mistakes.next_query_at or (election, "leader_only") in mistakes.warned:
+    if now < mistakes.next_query_at or mistakes.warned.has_warned((election, "leader_only")):
         return
     if caller.serving.wanted is False or caller.serving.test_kit or not caller.view.is_ready():
         return
     mistakes.next_query_at = now + _QUERY_INTERVAL_SECONDS
     with suppress(CoordError):
         lock = caller.view.lock(election_lock(election), _QUERY_SECONDS)
-        if not lock.holders and not lock.queue and _is_first(caller, election, "leader_only"):
+        if not lock.holders and not lock.queue and mistakes.warned.is_first((election, "leader_only")):
             _log.warning(
                 "A leader_only call was skipped, and no process leads election %r. This process's candidate has a "
                 "hook, so it campaigns only once the process serves. Make the call after start() or the server's "

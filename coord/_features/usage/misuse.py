@@ -22,6 +22,7 @@ from coord._platform.interrupts import ignoring
 from coord._platform.logs import Log
 from coord._platform.modules import imported
 from coord._platform.threads import LoopFuture
+from coord._platform.warn_once import WarnOnce
 
 _log = Log("coord.usage")
 
@@ -30,13 +31,12 @@ T = TypeVar("T")
 #: The prefix of coord's own config keys.
 _OWN_KEYS = "coord/"
 #: The kinds that this process has logged.
-_warned: dict[str, object] = {}
+_warned = WarnOnce()
 
 
 def warn(kind: str, message: str, *arguments: object) -> None:
     """Log the first mistake of its kind in this process. Unlike `warnings.warn`, this never raises."""
-    own = object()  # only one of several racing threads can store its object
-    if _warned.setdefault(kind, own) is own:
+    if _warned.is_first(kind):
         _log.warning(f"{message} Further mistakes of this kind are not logged.", *arguments)
 
 

@@ -9,6 +9,7 @@ from typing import Literal
 
 from coord._features.calls.caller import Caller, CallerVar
 from coord._platform.logs import Log
+from coord._platform.warn_once import WarnOnce
 from coord._records.names import NameKind, parse_election, parse_job, parse_lock
 
 #: For each use of a name: its parser, the kind of an ordinary name, and the log.
@@ -18,7 +19,7 @@ _USES = {
     "election": (parse_election, NameKind.ELECTION, Log("coord.locks")),
 }
 #: By use and kind, because an application can compute any number of names.
-_WARNED: CallerVar[dict[tuple[str, NameKind], object]] = CallerVar(dict, per_run=False)
+_WARNED: CallerVar[WarnOnce] = CallerVar(WarnOnce, per_run=False)
 
 
 def warn_if_reserved(caller: Caller, use: Literal["lock", "job", "election"], name: str) -> None:
@@ -27,8 +28,7 @@ def warn_if_reserved(caller: Caller, use: Literal["lock", "job", "election"], na
     kind = parse(name).kind
     if kind is ordinary:
         return
-    own = object()  # only one of several racing threads can store its object
-    if _WARNED.get(caller).setdefault((use, kind), own) is own:
+    if _WARNED.get(caller).is_first((use, kind)):
         log.warning(
             "The %s name %r is reserved, because coord uses names of that form for %s. The name works, but listings "
             "and metrics may omit or misreport it, and it may share a lock with coord. See 'Reserved names' in the "

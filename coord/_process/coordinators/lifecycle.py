@@ -36,6 +36,7 @@ from coord._platform.interrupts import call_locked
 from coord._platform.logs import Log
 from coord._platform.mutexes import new_rlock
 from coord._platform.threads import Bell, is_awaited, wait_in_slices
+from coord._platform.warn_once import WarnOnce
 from coord._process import delayed, startups, uwsgi
 from coord._process.coordinators.serving import Serving
 from coord._process.coordinators.start_threads import StartThreads
@@ -118,7 +119,7 @@ class Lifecycle:
         self._attaches = False
         #: The parent of this forked child had started the coordinator, so the application treats it as running.
         self._inherited = False
-        self._has_warned_in_master = False
+        self._master_warning = WarnOnce()
         self._forget_threads()
 
     def _forget_threads(self) -> None:
@@ -395,8 +396,7 @@ class Lifecycle:
         if self._attaches and not caller.serving.decision().serves and not caller.loses_state_at_stop():
             self.stop(STOP_SECONDS)
             self._leave_to_workers()
-        elif not self._has_warned_in_master:
-            self._has_warned_in_master = True
+        elif self._master_warning.is_first():
             _log.warning(
                 "%s keeps running in uWSGI's master, so a reload may crash the master. It has a watch, a lock or "
                 "other state from loading the application. Pass --lazy-apps to uWSGI.",

@@ -12,6 +12,7 @@ from asgiref.sync import sync_to_async
 from django.db import transaction
 
 from coord._platform.logs import blocking_logger
+from coord._platform.warn_once import WarnOnce
 from coord.contrib.django._connections import thread_connections
 
 _logger = blocking_logger("coord.django")
@@ -31,14 +32,14 @@ class AtomicCheck:
     """Logs one warning, at the first release inside a transaction of the application."""
 
     def __init__(self) -> None:
-        #: Emptied by the one thread that logs the warning.
-        self._claim = [True]
+        self._warning = WarnOnce()
         self._task: asyncio.Task[None] | None = None
 
     def before_release(self, label: str) -> None:
         """Check the transactions of the calling thread or task. Sends no query."""
         for reference in _opened.get():
-            if (connection := reference()) is not None and connection.in_atomic_block and self._claim:
+            connection = reference()
+            if connection is not None and connection.in_atomic_block and not self._warning.has_warned():
                 self._start_check(label)
                 return
 
@@ -59,10 +60,8 @@ class AtomicCheck:
 
     def _check_this_thread(self, label: str) -> None:
         for connection in thread_connections():
-            if connection.in_atomic_block and not _is_test_case_block(connection.alias):
-                with suppress(IndexError):
-                    self._claim.pop()
-                    _logger.warning(_message(label, connection))
+            if connection.in_atomic_block and not _is_test_case_block(connection.alias) and self._warning.is_first():
+                _logger.warning(_message(label, connection))
 
 
 def _is_test_case_block(alias: str) -> bool:

@@ -6,7 +6,7 @@ from collections.abc import Iterator, MutableMapping
 from concurrent.futures import Executor
 from contextlib import contextmanager
 from contextvars import ContextVar
-from functools import cache, partial
+from functools import partial
 from typing import Any
 
 import django
@@ -15,9 +15,11 @@ from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from coord._platform.logs import Log, blocking_logger, clean_up
+from coord._platform.warn_once import WarnOnce
 
 _log = Log("coord.host")
 _logger = blocking_logger("coord.host")
+_warned = WarnOnce()
 
 #: The pools of the parent process. Their finalizers must not run here.
 _inherited: list[object] = []
@@ -99,9 +101,9 @@ def _stop_pooling(backend: type) -> None:
             )
 
 
-@cache
 def _warn_once(message: str) -> None:
-    _logger.warning(message)
+    if _warned.is_first(message):
+        _logger.warning(message)
 
 
 def _close() -> None:

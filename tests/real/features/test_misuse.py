@@ -13,6 +13,7 @@ import pytest
 import coord
 import coord.aio
 from coord._features.usage import misuse
+from coord._platform.warn_once import WarnOnce
 from support.node_group import STEADY
 from support.waiting import until
 
@@ -32,7 +33,7 @@ def here():
 
 @pytest.fixture
 def warnings(caplog, monkeypatch):
-    monkeypatch.setattr(misuse, "_warned", {})
+    monkeypatch.setattr(misuse, "_warned", WarnOnce())
     return lambda: [record.getMessage() for record in caplog.records if record.name == "coord.usage"]
 
 

@@ -152,13 +152,13 @@ def read_of_an_empty_copy():
 def fork_of_the_master():
     lifecycle = Lifecycle(mock.Mock())
     lifecycle.state = State.RUNNING
-    return mock.patch.object(uwsgi, "is_master", lambda: True)(lifecycle._leave_uwsgi_master)
+    return mock.patch.object(uwsgi, "is_master", mock.Mock(return_value=True))(lifecycle._leave_uwsgi_master)
 
 
 def blocking_call_of_an_async_method():
     controls = SimpleNamespace(methods=lambda: {"pause": print})
     method = async_jobs.async_methods(mock.Mock(), controls, "report")["pause"]
-    return mock.patch.object(async_jobs, "is_inside_work", lambda: True)(lambda: method().close())
+    return mock.patch.object(async_jobs, "is_inside_work", mock.Mock(return_value=True))(lambda: method().close())
 
 
 @pytest.mark.parametrize(

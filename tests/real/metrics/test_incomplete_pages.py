@@ -9,13 +9,14 @@ import pytest
 
 import coord
 from coord._backends import host
+from coord._platform.warn_once import WarnOnce
 from coord.metrics import collector, export, partial_page
 from support.waiting import MAX_WAIT, until
 
 
 @pytest.fixture(autouse=True)
-def forget_warnings():
-    export.warn_once.cache_clear()
+def forget_warnings(monkeypatch):
+    monkeypatch.setattr(export, "_warned", WarnOnce())
 
 
 @pytest.mark.parametrize(

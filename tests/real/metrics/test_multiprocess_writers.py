@@ -147,10 +147,12 @@ def test_a_writer_that_cannot_work_warns_once_and_loses_only_its_own_metrics(cou
     program = f"""
         import os, sys, time, coord, prometheus_client.multiprocess
         from prometheus_client import REGISTRY, mmap_dict
+        import logging
         {damage}
+        logged = []
+        logging.getLogger("coord.metrics").addFilter(lambda record: not logged.append(record))
         with coord.Node("a", metrics=0) as here, here.lock("x"):
-            from coord.metrics.multiprocess import _warn_once
-            while not _warn_once.cache_info().currsize:
+            while not logged:
                 time.sleep(0.02)
             assert REGISTRY.get_sample_value("coord_up", dict(group="coord", node="a")) == 1
     """

@@ -4,7 +4,6 @@ outcome."""
 from __future__ import annotations
 
 from collections.abc import Mapping
-from functools import cache
 from typing import Any
 from weakref import WeakKeyDictionary
 
@@ -21,9 +20,11 @@ from coord._features.transactions.participants.postgresql import (
     has_failed,
 )
 from coord._platform.logs import Log
+from coord._platform.warn_once import WarnOnce
 from coord.errors import ConfigurationError, TransactionAborted
 
 _log = Log("coord.transactions")
+_warned = WarnOnce()
 
 _NO_SUCH_SCHEMA, _NO_SUCH_TABLE, _READ_ONLY = "3F000", "42P01", "25006"
 #: Another connection created the table at the same moment.
@@ -207,13 +208,14 @@ class Marked(PostgresTransaction, DecisionTable):
             return len(self._driver.execute(checks, f"{_bind(sql, parameters)} RETURNING ''::text"))
 
 
-@cache
 def _warn_of_several_tables(schemas: str) -> None:
-    _log.warning(
-        "The schemas %s each have a table coord_decisions. A transaction can be recovered only if its table is on the "
-        "search_path of a registered connection. When no transaction is in doubt, drop all but one of the tables.",
-        schemas,
-    )
+    if _warned.is_first(schemas):
+        _log.warning(
+            "The schemas %s each have a table coord_decisions. A transaction can be recovered only if its table is on "
+            "the search_path of a registered connection. When no transaction is in doubt, drop all but one of the "
+            "tables.",
+            schemas,
+        )
 
 
 def _bind(sql: str, parameters: tuple[str, ...]) -> str:

@@ -6,6 +6,7 @@ import pytest
 
 import coord
 from coord._features.usage import misuse
+from coord._platform.warn_once import WarnOnce
 from coord.testing import in_memory
 
 pytestmark = pytest.mark.newest
@@ -53,7 +54,7 @@ class Consumer(SimpleNamespace):
 @pytest.mark.parametrize("wrong", [True, False])
 @pytest.mark.parametrize("start", [with_flask, with_fastapi, with_lifespan, with_celery])
 def test_a_lock_above_the_registration_warns(tmp_path, caplog, monkeypatch, start, wrong):
-    monkeypatch.setattr(misuse, "_warned", {})
+    monkeypatch.setattr(misuse, "_warned", WarnOnce())
     here = coord.from_env(data_dir=tmp_path, registry=None)
     locked = here.locked("payments")
 

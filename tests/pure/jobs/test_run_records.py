@@ -1,0 +1,22 @@
+"""Job records are stored with the same bytes as in 0.8.0, whose workers may share a group with ours.
+
+The code of 0.8.0 produced the expected bytes. To produce them again, run this in the root of the repository:
+
+    release=$(mktemp -d)
+    git archive f04581b5 | tar -x -C "$release"
+    PYTHONPATH="$release" python tests/pure/jobs/run_records.py > tests/pure/jobs/run_records_0_8_0.txt
+"""
+
+from pathlib import Path
+
+import pytest
+
+from pure.jobs.run_records import SCENARIOS, lines_of
+
+RELEASED = Path(__file__).with_name("run_records_0_8_0.txt").read_text(encoding="utf-8")
+
+
+@pytest.mark.parametrize("name", SCENARIOS)
+def test_the_stored_bytes_are_those_of_0_8_0(name: str) -> None:
+    expected = dict(zip(SCENARIOS, RELEASED.split("\n\n"), strict=True))
+    assert lines_of(name) == expected[name].splitlines()

@@ -19,7 +19,7 @@ from coord._platform.logs import Log
 from coord._platform.mutexes import new_lock
 from coord._platform.passwords import without_passwords
 from coord._records.job_attempts import stored_error, stored_traceback
-from coord._records.job_summary import text_in
+from coord._records.stored_values import text_in
 from coord._records.work import Work
 from coord._records.work_failure import (
     FAILURES,

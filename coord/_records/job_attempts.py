@@ -9,7 +9,8 @@ from typing import Any, NamedTuple
 from coord._platform.passwords import without_passwords
 from coord._platform.strings import shortened, shortened_lines
 from coord._records.job_state import StoredRun, revision_in
-from coord._records.job_summary import FAILED, INTERRUPTED, RUNNING, number_in, summarize, text_in
+from coord._records.job_summary import FAILED, INTERRUPTED, RUNNING, summarize
+from coord._records.stored_values import number_in, text_in
 
 #: A record keeps this many earlier attempts, and this many characters of each error and traceback.
 EARLIER_MAX, ERROR_LENGTH_MAX, TRACEBACK_LENGTH_MAX = 4, 200, 2000

@@ -10,8 +10,8 @@ from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 from coord._consensus.machine.job_usage import RETRY_DELAYS
-from coord._records.job_summary import number_in, text_in
 from coord._records.names import MARKER, set_of
+from coord._records.stored_values import number_in, text_in
 
 #: The keys are under the job's retry delays, so that they need no new permission and count towards the quota for jobs.
 #: They are one level deeper, because earlier releases delete unknown retry delays. That is also where the job NAME/!

@@ -11,8 +11,9 @@ from operator import attrgetter
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
-from coord._records.job_summary import DONE, INTERRUPTED, RUNNING, JobSummary, number_in, summarize
+from coord._records.job_summary import DONE, INTERRUPTED, RUNNING, JobSummary, summarize
 from coord._records.names import NameKind, key_job, parse_job
+from coord._records.stored_values import number_in
 
 
 class JobHolder(NamedTuple):

@@ -8,8 +8,7 @@ from typing import NamedTuple
 from urllib.parse import quote, unquote
 
 from coord._consensus.machine.job_usage import RECORDS as RECORDS
-from coord._platform.passwords import without_passwords
-from coord._platform.strings import shortened
+from coord._records.stored_values import number_in, text_in
 
 #: The values of a record's `state`.
 RUNNING, DONE, FAILED = "running", "done", "failed"
@@ -21,10 +20,6 @@ PAUSED = "paused"
 #: Percent-encoding can triple the length of a period key. Beyond this length, the config key has `_BASE64` and the
 #: period key in base64 instead. Percent-encoding never produces that character.
 _QUOTED_LENGTH_MAX, _BASE64 = 200, "="
-
-# Any writer can put values under RECORDS, so numbers and strings are bounded.
-_NUMBER_MAX = 10**12
-TEXT_LENGTH_MAX = 256
 
 
 class KeyCounts(NamedTuple):
@@ -104,13 +99,3 @@ def summarize(path: str, record: object) -> JobSummary | None:
         failures = tries - (state == RUNNING) if carried is None else int(carried)
     by, error = text_in(record.get("by")), text_in(record.get("error"))
     return JobSummary(name, last_success, failures, key, state, tries, by, began, ended, error)
-
-
-def number_in(value: object) -> float | None:
-    """Return a numeric field of a record, or None if the value is not a plausible number."""
-    return float(value) if isinstance(value, int | float) and 0 <= value < _NUMBER_MAX else None
-
-
-def text_in(value: object) -> str:
-    """Return a string field of a record, shortened and without passwords, or "" if the value is not a string."""
-    return shortened(without_passwords(value), TEXT_LENGTH_MAX) if isinstance(value, str) else ""

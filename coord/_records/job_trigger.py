@@ -7,8 +7,8 @@ import shlex
 from datetime import datetime
 from typing import Any, NamedTuple
 
-from coord._records.job_summary import text_in
 from coord._records.names import item_of, set_of
+from coord._records.stored_values import text_in
 
 #: The prefix of triggers. The job's name, a slash and a random id follow.
 TRIGGERS = "coord/once-triggers/"

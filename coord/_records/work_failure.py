@@ -7,7 +7,7 @@ from typing import NamedTuple
 from coord._consensus.machine.records import KeyRecord
 from coord._consensus.machine.values import decode_value
 from coord._records.job_attempts import stored_traceback
-from coord._records.job_summary import number_in, text_in
+from coord._records.stored_values import number_in, text_in
 from coord.errors import UnstorableValue
 
 #: Followed by "election/NAME" or "shard/NAME".

@@ -19,8 +19,8 @@ from coord._features.jobs.listing import find_job, list_jobs
 from coord._features.jobs.records import DONE, PAUSED, RUNNING, check_duration
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.usage.arguments import NAME_BYTES_MAX, check_name
-from coord._records.job_summary import TEXT_LENGTH_MAX
 from coord._records.names import ELECTION_NAME_BYTES_MAX, item_job, shown_job
+from coord._records.stored_values import TEXT_LENGTH_MAX
 from coord._reporting.job_status import JobStatus
 from coord.errors import CoordError, ErrorKind, OutcomeUnknown, kind_of
 

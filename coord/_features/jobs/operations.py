@@ -19,8 +19,9 @@ from coord._records.job_attempts import attempts_in
 from coord._records.job_items import COMPLETED, timetable_path
 from coord._records.job_pause import Pause, expired_pause_path, is_pause_path, pause_path, read_pause
 from coord._records.job_state import JobHolder, read_run
-from coord._records.job_summary import TEXT_LENGTH_MAX, record_path
+from coord._records.job_summary import record_path
 from coord._records.names import has_item, item_of, items_prefix, key_job, parse_job, shown_job
+from coord._records.stored_values import TEXT_LENGTH_MAX
 from coord._records.timetable import SCHEDULES
 from coord._reporting.job_status import JobStatus
 from coord.errors import ConfigurationError, CoordError

@@ -12,8 +12,9 @@ from coord._features.jobs import rules
 from coord._features.jobs.key_history import KeyHistory, KeyUse
 from coord._features.jobs.records import FAILED, NEWEST, RAN, RESTING, RETRY_SECONDS
 from coord._features.jobs.store import JobStore
-from coord._records.job_summary import job_of, number_in
+from coord._records.job_summary import job_of
 from coord._records.names import has_item, shown_job
+from coord._records.stored_values import number_in
 from coord.errors import Conflict
 
 #: The fields of a record that stay the same from the start of an attempt until its end.

@@ -34,9 +34,10 @@ from coord._records.job_attempts import (
 from coord._records.job_keys import backfill_path, is_backfill_path, retry_path
 from coord._records.job_pause import pause_path, pause_scopes, read_pause
 from coord._records.job_state import position_of, read_run
-from coord._records.job_summary import number_in, summarize
+from coord._records.job_summary import summarize
 from coord._records.job_trigger import Trigger
 from coord._records.names import shown_job
+from coord._records.stored_values import number_in
 
 if TYPE_CHECKING:
     from coord._features.calls.config_writes import Entry

@@ -14,7 +14,8 @@ from typing import Any
 
 from coord._records.job_attempts import attempts_in
 from coord._records.job_keys import backfill_path
-from coord._records.job_summary import DONE, RECORDS, job_of, number_in, record_path, summarize
+from coord._records.job_summary import DONE, RECORDS, job_of, record_path, summarize
+from coord._records.stored_values import number_in
 from coord._records.timetable import SCHEDULES, Timetable, period_key
 from coord.errors import ConfigurationError
 

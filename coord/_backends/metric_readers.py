@@ -27,8 +27,9 @@ from coord._member.replica import member_of
 from coord._platform.logs import Log
 from coord._platform.threads import Dispatcher
 from coord._records.job_pause import Pause, active_pauses, expired_pause_path, pause_path, read_pause
+from coord._records.job_record import DONE
 from coord._records.job_state import StoredRun, read_run
-from coord._records.job_summary import DONE, JobSummary, record_path
+from coord._records.job_summary import JobSummary, record_path
 from coord._records.names import ELECTION, election_lock, has_item, job_lock
 from coord._records.schedule_summary import StoredSchedule, read_schedule, summarize_schedules
 from coord._records.set_summary import Overview

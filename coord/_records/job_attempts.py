@@ -4,19 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from operator import itemgetter
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from coord._platform.passwords import without_passwords
 from coord._platform.strings import shortened, shortened_lines
-from coord._records.job_state import StoredRun, revision_in
-from coord._records.job_summary import FAILED, INTERRUPTED, RUNNING, summarize
-from coord._records.stored_values import number_in, text_in
+from coord._records.job_record import FAILED, RUNNING, RunRecord
+from coord._records.job_state import StoredRun
+from coord._records.job_summary import INTERRUPTED, summarize
 
-#: A record keeps this many earlier attempts, and this many characters of each error and traceback.
-EARLIER_MAX, ERROR_LENGTH_MAX, TRACEBACK_LENGTH_MAX = 4, 200, 2000
-#: The record fields that can be large. They are omitted if a quota leaves no room for them.
-DETAILS = "earlier", "traceback"
-_KEPT_FIELDS = "state", "tries", "by", "began", "ended", "error", "traceback", "triggered_by"
+#: A record keeps this many characters of each error and traceback.
+ERROR_LENGTH_MAX = 200
+TRACEBACK_LENGTH_MAX = 2000
 
 
 class Attempt(NamedTuple):
@@ -61,18 +59,19 @@ def _storable(text: str) -> str:
     return without_passwords(text).encode(errors="backslashreplace").decode()
 
 
-def attempts_in(path: str, record: object) -> list[Attempt]:
+def attempts_in(path: str, value: object) -> list[Attempt]:
     """Return the attempts of the record at the config key `path`, oldest first. Malformed attempts are skipped."""
-    return [attempt for _, attempt in _attempts(path, record)]
+    return [attempt for _, attempt in _attempts(path, RunRecord(value))]
 
 
 def placed_attempts(records: Iterable[tuple[StoredRun, str, object]]) -> list[PlacedAttempt]:
     """Return the attempts of one job. Each record is passed as its run, its config key and its value."""
     found = []
-    for run, path, record in records:
+    for run, path, value in records:
+        record = RunRecord(value)
         position = run.created  # earlier releases store no revision with an attempt
         for fields, attempt in _attempts(path, record):
-            position = min(run.position, run.position if fields is record else max(position, revision_in(fields)))
+            position = min(run.position, run.position if fields is record else max(position, fields.revision))
             found.append(((position, *run.order[1:], attempt.number), attempt))
     return found
 
@@ -81,24 +80,11 @@ def newest_first(attempts: Iterable[PlacedAttempt]) -> list[PlacedAttempt]:
     return sorted(attempts, key=itemgetter(0), reverse=True)
 
 
-def history_after(record: dict[str, Any], position: int) -> list[Any]:
-    """Return the `earlier` field for the attempt that follows `record`, which has the position `position`."""
-    latest = {field: record[field] for field in _KEPT_FIELDS if field in record} | {"revision": position}
-    return [*_earlier(record), latest][-EARLIER_MAX:]
-
-
-def _attempts(path: str, record: object) -> Iterator[tuple[object, Attempt]]:
-    for fields in [*_earlier(record), record] if isinstance(record, dict) else ():
-        if (run := summarize(path, fields)) is not None:
+def _attempts(path: str, record: RunRecord) -> Iterator[tuple[RunRecord, Attempt]]:
+    for fields in [*map(RunRecord, record.earlier), record]:
+        if (run := summarize(path, fields.stored)) is not None:
             state = INTERRUPTED if run.state == RUNNING and fields is not record else run.state
-            traceback = stored_traceback(str(fields.get("traceback", "")))
-            is_last = fields.get("is_last") is True
-            delay = number_in(fields.get("retry")) if state == FAILED and not is_last else None
+            delay = fields.retry if state == FAILED and not fields.is_last else None
             retry_at = None if delay is None or run.ended is None else run.ended + delay
-            details = run.error, traceback, text_in(fields.get("triggered_by")), retry_at, is_last
-            grace_end = number_in(fields.get("grace_end"))
-            yield fields, Attempt(run.key, run.tries, state, run.by, run.began, run.ended, *details, grace_end)
-
-
-def _earlier(record: dict[str, Any]) -> list[Any]:
-    return record["earlier"] if isinstance(record.get("earlier"), list) else []
+            details = run.error, stored_traceback(fields.traceback), fields.triggered_by, retry_at, fields.is_last
+            yield fields, Attempt(run.key, run.tries, state, run.by, run.began, run.ended, *details, fields.grace_end)

@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from operator import attrgetter
 from types import MappingProxyType
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from coord._records.job_summary import DONE, INTERRUPTED, RUNNING, JobSummary, summarize
+from coord._records.job_record import DONE, RUNNING, RunRecord
+from coord._records.job_summary import INTERRUPTED, JobSummary, summarize
 from coord._records.names import NameKind, key_job, parse_job
-from coord._records.stored_values import number_in
 
 
 class JobHolder(NamedTuple):
@@ -87,34 +87,30 @@ class StoredRun(NamedTuple):
         return INTERRUPTED if self.summary.state == RUNNING and not is_held else self.summary.state
 
 
-def revision_in(fields: object, name: str = "revision") -> int:
-    """Return the revision that a record or one of its earlier attempts stores in the field `name`, or 0."""
-    return int(number_in(fields.get(name)) or 0) if isinstance(fields, dict) else 0
-
-
-def position_of(record: dict[str, Any], revision: int, created: int = 0) -> int:
+def position_of(record: RunRecord, revision: int, created: int = 0) -> int:
     """Return the revision at which the record's latest attempt started or ended. Return `created` if that is unknown.
 
     Superseding or renewing a record rewrites it, and saves the original revision in it. Earlier releases do not save
     it, and it is invalid after the keys were copied to another group.
     """
-    if "changed" not in record:
+    if not record.is_rewritten:
         return revision
-    return saved if created <= (saved := revision_in(record)) <= revision else created
+    return saved if created <= (saved := record.revision) <= revision else created
 
 
-def read_run(path: str, record: Any, revision: int, created: int = 0, version: int = 0) -> StoredRun | None:
+def read_run(path: str, value: object, revision: int, created: int = 0, version: int = 0) -> StoredRun | None:
     """Return the run at the config key `path`, or None if the value is not a job record. See `Entry` for the rest."""
-    if (summary := summarize(path, record)) is None:
+    if (summary := summarize(path, value)) is None:
         return None
+    record = RunRecord(value)
     # The first releases mark no rewrite, but they write a record only twice per attempt unless it is superseded.
-    is_superseded = "explicit" not in record and version > 2 * summary.tries
+    is_superseded = record.is_from_first_releases and version > 2 * summary.tries
     position = created if is_superseded else position_of(record, revision, created)
-    success = position if summary.state == DONE else revision_in(record, "success_revision")
-    earlier = record["earlier"] if summary.state != DONE and isinstance(record.get("earlier"), list) else ()
-    failed = tuple(revision_in(one) for one in earlier if isinstance(one, dict) and one.get("state") != DONE)
-    has_own_lock = record.get("own_lock") is True
-    has_identifier = has_own_lock and record.get("explicit") is True
+    success = position if summary.state == DONE else record.success_revision
+    earlier = map(RunRecord, record.earlier) if summary.state != DONE else ()
+    failed = tuple(one.revision for one in earlier if one.is_dict and one.state != DONE)
+    has_own_lock = record.own_lock
+    has_identifier = has_own_lock and record.explicit is True
     success = success if success <= position else 0
     return StoredRun(summary, position, created, revision, success, failed, has_own_lock, has_identifier)
 

@@ -1,4 +1,4 @@
-"""Reads job records and summarizes a job from its latest record. `coord._features.jobs.rules` writes the records."""
+"""Names the config keys of job records, and summarizes a job from its latest record."""
 
 from __future__ import annotations
 
@@ -8,10 +8,8 @@ from typing import NamedTuple
 from urllib.parse import quote, unquote
 
 from coord._consensus.machine.job_usage import RECORDS as RECORDS
-from coord._records.stored_values import number_in, text_in
+from coord._records.job_record import DONE, RUNNING, RunRecord
 
-#: The values of a record's `state`.
-RUNNING, DONE, FAILED = "running", "done", "failed"
 #: Never stored: the state of a run whose record is RUNNING although its worker no longer holds the job's lock.
 INTERRUPTED = "interrupted"
 #: Never stored: the state of a job that has an active pause, and the outcome of its calls.
@@ -81,21 +79,23 @@ def job_of(path: str) -> tuple[str, str]:
     return name, unquote(key)
 
 
-def summarize(path: str, record: object) -> JobSummary | None:
+def summarize(path: str, value: object) -> JobSummary | None:
     """Summarize a job from the record at the config key `path`. Return None if the value is not a job record."""
-    if not isinstance(record, dict) or not path.startswith(RECORDS):
+    if not path.startswith(RECORDS):
         return None
     name, key = job_of(path)
-    state, began = record.get("state"), number_in(record.get("began"))
-    if not name or state not in (RUNNING, DONE, FAILED) or began is None:
+    record = RunRecord(value)
+    state = record.state
+    began = record.began
+    if not name or state is None or began is None:
         return None
-    tries, ended = max(1, int(number_in(record.get("tries")) or 0)), number_in(record.get("ended"))
+    tries = record.attempt_number
+    ended = record.ended
     if state == DONE:
         last_success, failures = began if ended is None else ended, 0
     else:
         # Older releases write neither field. Their record still shows the failures of its own period.
-        carried = number_in(record.get("failures"))
-        last_success = number_in(record.get("last_success")) or 0.0
-        failures = tries - (state == RUNNING) if carried is None else int(carried)
-    by, error = text_in(record.get("by")), text_in(record.get("error"))
-    return JobSummary(name, last_success, failures, key, state, tries, by, began, ended, error)
+        carried = record.failures
+        last_success = record.last_success or 0.0
+        failures = tries - (state == RUNNING) if carried is None else carried
+    return JobSummary(name, last_success, failures, key, state, tries, record.by, began, ended, record.error)

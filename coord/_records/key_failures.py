@@ -13,8 +13,9 @@ from typing import NamedTuple
 
 from coord._consensus.machine.job_selection import RECENT_MAX
 from coord._platform.strings import first_line
+from coord._records.job_record import DONE, RUNNING
 from coord._records.job_state import StoredRun
-from coord._records.job_summary import DONE, RUNNING, JobSummary, KeyCounts
+from coord._records.job_summary import JobSummary, KeyCounts
 
 _WINDOW_SECONDS = 3600.0
 #: A job is failing if this many keys have failed, and they are either its latest keys or this share of the window.

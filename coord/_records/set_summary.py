@@ -8,7 +8,8 @@ from collections.abc import Iterable, Mapping
 from typing import NamedTuple, TypeVar
 
 from coord._records.job_pause import Pause, last_pauses
-from coord._records.job_summary import DONE, RUNNING, JobSummary
+from coord._records.job_record import DONE, RUNNING
+from coord._records.job_summary import JobSummary
 from coord._records.names import has_item, is_part, set_of, slots_job
 from coord._records.schedule_summary import ScheduleSummary, StoredSchedule, end_of_pause
 

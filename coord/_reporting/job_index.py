@@ -22,6 +22,7 @@ from coord._consensus.wire.owner_names import shown
 from coord._platform.gil import yield_gil
 from coord._platform.interrupts import call_locked
 from coord._platform.mutexes import new_lock
+from coord._records.job_record import RUNNING
 from coord._records.job_state import (
     JobHolder,
     StoredRun,
@@ -31,7 +32,7 @@ from coord._records.job_state import (
     read_run,
     recent_runs,
 )
-from coord._records.job_summary import INTERRUPTED, RECORDS, RUNNING, JobSummary, record_path
+from coord._records.job_summary import INTERRUPTED, RECORDS, JobSummary, record_path
 from coord._records.key_failures import KeyResult, key_results, latest_results, with_key_counts
 from coord._records.names import JOB, job_of_lock
 from coord.errors import UnstorableValue

@@ -6,7 +6,8 @@ import math
 from contextlib import suppress
 from typing import NamedTuple
 
-from coord._records.job_summary import PAUSED, RUNNING
+from coord._records.job_record import RUNNING
+from coord._records.job_summary import PAUSED
 from coord._records.timetable import Timetable, is_due_key, period_key
 from coord._reporting.job_status import JobStatus
 from coord.errors import ConfigurationError

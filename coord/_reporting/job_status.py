@@ -10,7 +10,8 @@ from coord._consensus.wire.owner_names import shown
 from coord._platform.strings import first_line
 from coord._records.job_attempts import Attempt
 from coord._records.job_pause import Pause
-from coord._records.job_summary import DONE, FAILED, INTERRUPTED, PAUSED, RUNNING, JobSummary, KeyCounts
+from coord._records.job_record import DONE, FAILED, RUNNING
+from coord._records.job_summary import INTERRUPTED, PAUSED, JobSummary, KeyCounts
 from coord._records.schedule_summary import (
     ScheduleSummary,
     StoredSchedule,

@@ -15,7 +15,8 @@ from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.lock_table import HoldRecord, LockRecord, Timeouts, Waiting
 from coord._consensus.wire.owner_names import shown
 from coord._records.job_pause import active_pauses
-from coord._records.job_summary import RUNNING, JobSummary
+from coord._records.job_record import RUNNING
+from coord._records.job_summary import JobSummary
 from coord._records.names import ELECTION, election_of_lock, is_shard_lock
 from coord._records.shard_summary import ShardSummary
 from coord._reporting.facts import Facts, report_fields

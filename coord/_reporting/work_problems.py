@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from coord._platform.strings import first_line
-from coord._records.job_summary import PAUSED, RUNNING, KeyCounts
+from coord._records.job_record import RUNNING
+from coord._records.job_summary import PAUSED, KeyCounts
 from coord._records.job_trigger import run_command
 from coord._records.names import NameKind, item_of, parse_lock, planner_election
 from coord._records.set_summary import SetSummary

@@ -15,8 +15,9 @@ from coord._features.jobs.config_source import ConfigSource, valid_entries
 from coord._features.jobs.listing import JobRuns, Record, statuses_of, with_holders
 from coord._features.jobs.selection import select_records
 from coord._records.job_attempts import PlacedAttempt, newest_first, placed_attempts
+from coord._records.job_record import RUNNING
 from coord._records.job_state import StoredRun, read_run, recent_runs
-from coord._records.job_summary import RECORDS, RUNNING
+from coord._records.job_summary import RECORDS
 from coord._records.key_failures import KeyResult, key_results
 from coord._reporting.job_status import JobStatus
 

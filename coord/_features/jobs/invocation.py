@@ -32,6 +32,7 @@ from coord._platform.mutexes import new_lock
 from coord._platform.strings import shortened
 from coord._platform.threads import BRIEF_WAIT_SECONDS
 from coord._records.job_attempts import ERROR_LENGTH_MAX, attempts_in
+from coord._records.job_record import RunRecord
 from coord._records.names import has_item, job_lock, key_job, set_of, shown_job
 from coord.errors import (
     AlreadyHeld,
@@ -135,9 +136,9 @@ class JobInvocation:
         """
         store, period = self._store, self._period
         stored = store.read(period.path, False)
-        record = stored[0] if isinstance(stored[0], dict) else {}
+        record = RunRecord(stored[0])
         reason = rules.obstacle(period, store.read, record, store.host, store.now())
-        if reason == GIVEN_UP and record.get("state") == RUNNING:
+        if reason == GIVEN_UP and record.state == RUNNING:
             # The last attempt may be in progress. A run records its end before it releases the lock.
             return None if store.holder(period.name) or store.read(period.path, True) != stored else GIVEN_UP
         return reason
@@ -354,7 +355,7 @@ class JobInvocation:
 
     @property
     def _attempt(self) -> int:
-        return int(self._recorder.record["tries"])
+        return self._recorder.record.tries
 
     def _seconds(self) -> float:
         return (self._store.clock() if self._ended_at is None else self._ended_at) - self._started_at
@@ -366,7 +367,7 @@ class JobInvocation:
             return "No attempt is left."
         if period.has_own_lock and is_recorded:
             return f"A call with this key can repeat it in {period.delay(self._attempt):g} s."
-        is_repeat = any(attempt.state == DONE for attempt in attempts_in(period.path, self._recorder.record))
+        is_repeat = any(attempt.state == DONE for attempt in attempts_in(period.path, self._recorder.record.stored))
         if period.trigger is not None and (period.explicit or is_repeat):
             return "A backfill or a repeat is not retried."
         retry_at = self._store.now() + (period.delay(self._attempt) if is_recorded else 0.0)

@@ -18,6 +18,7 @@ from coord._features.jobs.store import JobStore
 from coord._records.job_attempts import attempts_in
 from coord._records.job_items import COMPLETED, timetable_path
 from coord._records.job_pause import Pause, expired_pause_path, is_pause_path, pause_path, read_pause
+from coord._records.job_record import RunRecord
 from coord._records.job_state import JobHolder, read_run
 from coord._records.job_summary import record_path
 from coord._records.names import has_item, item_of, items_prefix, key_job, parse_job, shown_job
@@ -109,7 +110,7 @@ def cancel(store: JobStore, name: str, by: str, key: str | None = None) -> Cance
     if record is not None and record.run.summary.state == RUNNING:
         # No hold has this token. A missing permission or an older group must fail before the record is changed.
         store.revoke(lock, holder.session, 1)
-        record_cancellation(store, record.path, record.value, Failure(_CANCELLED + by))
+        record_cancellation(store, record.path, RunRecord(record.value), Failure(_CANCELLED + by))
     is_cancelled = store.revoke(lock, holder.session, holder.token)
     if record is not None:
         errors = {one.number: one.error for one in attempts_in(record.path, store.read(record.path, True)[0])}

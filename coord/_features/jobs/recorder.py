@@ -6,19 +6,15 @@ The library and `coord once run` share this module.
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Any
 
 from coord._features.jobs import rules
 from coord._features.jobs.key_history import KeyHistory, KeyUse
 from coord._features.jobs.records import FAILED, NEWEST, RAN, RESTING, RETRY_SECONDS
 from coord._features.jobs.store import JobStore
+from coord._records.job_record import RunRecord
 from coord._records.job_summary import job_of
 from coord._records.names import has_item, shown_job
-from coord._records.stored_values import number_in
 from coord.errors import Conflict
-
-#: The fields of a record that stay the same from the start of an attempt until its end.
-_IDENTITY = "state", "tries", "by", "began"
 
 NO_RETRY = "This run will not be retried, because the next run is due before the retry delay ends."
 
@@ -31,7 +27,7 @@ class RunRecorder:
         self._store, self._period, self._history = store, period, history
         self._key_use = KeyUse.NEW if history is None else history.observe(period.name, period.key)
         #: The record that `begin` has committed; empty until then.
-        self.record: dict[str, Any] = {}
+        self.record = RunRecord({})
 
     def is_done(self) -> bool:
         """Return whether the period is known to be done, without taking the lock. May renew its record."""
@@ -57,13 +53,14 @@ class RunRecorder:
                 if start.update.revisions == conflicted:
                     raise  # No other write came first, so a retry cannot help.
                 conflicted = start.update.revisions
-        if start.record["state"] == FAILED:
-            delay = start.record["retry"]
+        if start.record.state == FAILED:
+            written = start.record.stored
+            delay = written["retry"]
             is_retried = store.now() + delay < period.next_start
             outlook = f"The next attempt can start in {delay:g} s." if is_retried else NO_RETRY
             store.warn(
-                f"Job {shown_job(period.name)} was interrupted {start.record['crashes']} times in "
-                f"{period.label}, most recently in {start.record['by']}. The job may be crashing its process, for "
+                f"Job {shown_job(period.name)} was interrupted {written['crashes']} times in "
+                f"{period.label}, most recently in {written['by']}. The job may be crashing its process, for "
                 f"example by running out of memory. {outlook}"
             )
             return RESTING
@@ -101,21 +98,21 @@ class RunRecorder:
                 self._store.commit(check.renewal)
 
 
-def record_cancellation(store: JobStore, path: str, started: dict[str, Any], failure: rules.Failure) -> None:
+def record_cancellation(store: JobStore, path: str, started: RunRecord, failure: rules.Failure) -> None:
     """Record an attempt as failed, unless it has ended. It wrote `started` to the config key `path` at its start.
 
     Call this before the job's lock is released. The next holder would otherwise repeat the run without a retry delay.
     """
     conflicted = None
     while True:
-        record, revision = store.read(path, True)
+        value, revision = store.read(path, True)
+        record = RunRecord(value)
         if not revision and not has_item(path):  # an item's record is deleted with the item
             record = started  # the run has outlived its record's TTL
-        if not isinstance(record, dict) or any(record.get(field) != started.get(field) for field in _IDENTITY):
+        if not record.is_still_running(started):
             return
-        # An earlier release did not store its retry delay.
-        period = rules.Period(*job_of(path), retry=number_in(record.get("delay", RETRY_SECONDS)) or 0.0)
-        period = period._replace(keep=number_in(record.get("keep")) or period.keep)
+        period = rules.Period(*job_of(path), retry=record.delay_or(RETRY_SECONDS) or 0.0)
+        period = period._replace(keep=record.keep or period.keep)
         update = rules.end(period, store.read, record, failure, store.now())
         try:
             store.commit(update._replace(revisions={path: revision}))

@@ -12,11 +12,11 @@ from coord._consensus.machine.job_usage import NEWEST as NEWEST
 from coord._consensus.machine.job_usage import RETRY_DELAYS as RETRY_DELAYS
 from coord._features.usage import misuse
 from coord._platform.strings import plain
-from coord._records.job_summary import DONE as DONE
-from coord._records.job_summary import FAILED as FAILED
+from coord._records.job_record import DONE as DONE
+from coord._records.job_record import FAILED as FAILED
+from coord._records.job_record import RUNNING as RUNNING
 from coord._records.job_summary import PAUSED as PAUSED
 from coord._records.job_summary import RECORDS as RECORDS
-from coord._records.job_summary import RUNNING as RUNNING
 from coord._records.job_summary import job_of as job_of
 from coord._records.job_summary import record_path as record_path
 from coord._records.names import shown_job

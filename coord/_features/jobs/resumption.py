@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from enum import Enum, auto
 from functools import partial
-from typing import Any, NoReturn
+from typing import NoReturn
 
 from coord._client.lease import LAPSED, REVOKED
 from coord._client.lock_request import GRANTED, LockRequest
@@ -37,6 +37,7 @@ from coord._features.locks.hold import (
 from coord._features.locks.lock import Lock, new_request
 from coord._platform.logs import Log
 from coord._records.job_keys import ended_paths
+from coord._records.job_record import DONE, RunRecord
 from coord._records.names import shown_job
 from coord.errors import Conflict, CoordError, LockLost, NotHeld, OutcomeUnknown, QueueFull, Unavailable
 
@@ -48,7 +49,7 @@ NewLocks = Callable[[int], list[Lock]]
 #: The longest pause between two attempts to resume a run or to record its result.
 _PAUSE_SECONDS = 1.0
 #: The records of this process's latest attempts that will not be resumed, so that its other calls need not wait.
-_FORFEITED: CallerVar[deque[dict[str, Any]]] = CallerVar(lambda: deque(maxlen=100), per_run=True)
+_FORFEITED: CallerVar[deque[RunRecord]] = CallerVar(lambda: deque(maxlen=100), per_run=True)
 
 
 class HoldState(Enum):
@@ -88,7 +89,7 @@ class RunHolds:
             store.loop, lease_of(self.first), lambda: jobs.stopping, takes_hold=not period.is_resumable
         )
         self._is_cancellable = False
-        self._record: dict[str, Any] = {}
+        self._record = RunRecord({})
         self._on_revoked: Callable[[], None] = lambda: None
         self._changed = store.loop.event()
 
@@ -109,7 +110,7 @@ class RunHolds:
     def may_resume(self) -> bool:
         return not self._has_ended and self.losses.allows_new_hold
 
-    def watch(self, record: dict[str, Any], on_revoked: Callable[[], None]) -> None:
+    def watch(self, record: RunRecord, on_revoked: Callable[[], None]) -> None:
         """Start to handle losses. The attempt has stored `record`. `on_revoked` is called on a thread of its own."""
         self._record = record
         self._on_revoked = on_revoked
@@ -209,8 +210,9 @@ class RunHolds:
         store.holds = holds
         is_granted = all(hold.held() for hold in holds)
         stored, revision = store.read(period.path, True)
-        if not rules.is_unchanged(self._record, stored):
-            self.is_recorded = rules.is_success_of(self._record, stored)
+        record = RunRecord(stored)
+        if not record.is_unchanged_since(self._record):
+            self.is_recorded = record.state == DONE and record.is_same_attempt(self._record)
             self._refuse("its record has changed")
         elif any(store.read(path, False)[1] > revision for path in ended_paths(hold.name for hold in holds)):
             self._refuse("an operator has ended its session or its hold")
@@ -326,4 +328,4 @@ def awaits_survivor(caller: Caller, store: CoordinatorStore, period: rules.Perio
         return False
     forfeited = _FORFEITED.get(caller).copy()
     displaced = rules.displaced(period, store.read)
-    return any(not any(rules.is_unchanged(own, record) for own in forfeited) for record in displaced)
+    return any(not any(record.is_unchanged_since(own) for own in forfeited) for record in displaced)

@@ -25,19 +25,14 @@ from coord._features.jobs.records import (
     RUNNING,
     record_path,
 )
-from coord._records.job_attempts import (
-    DETAILS,
-    history_after,
-    stored_error,
-    stored_traceback,
-)
+from coord._records.job_attempts import stored_error, stored_traceback
 from coord._records.job_keys import backfill_path, is_backfill_path, retry_path
 from coord._records.job_pause import pause_path, pause_scopes, read_pause
+from coord._records.job_record import DETAILS, RunRecord
 from coord._records.job_state import position_of, read_run
 from coord._records.job_summary import summarize
 from coord._records.job_trigger import Trigger
 from coord._records.names import shown_job
-from coord._records.stored_values import number_in
 
 if TYPE_CHECKING:
     from coord._features.calls.config_writes import Entry
@@ -73,9 +68,7 @@ class Update(NamedTuple):
     def without_details(self) -> Update:
         """Return the update without tracebacks, earlier attempts and the key of the latest backfill."""
         puts = [
-            put._replace(value={field: put.value[field] for field in put.value if field not in DETAILS})
-            if isinstance(put.value, dict)
-            else put
+            put._replace(value=RunRecord(put.value).without(*DETAILS).stored) if isinstance(put.value, dict) else put
             for put in self.puts
             if not is_backfill_path(put.key)
         ]
@@ -143,7 +136,7 @@ class RunStart(NamedTuple):
     If the record's state is FAILED, the update records a repeated crash instead, and the job must not run.
     """
 
-    record: dict[str, Any]
+    record: RunRecord
     update: Update
 
 
@@ -168,7 +161,7 @@ class _StoredRecord(NamedTuple):
     @property
     def position(self) -> int:
         """The revision of the latest attempt. It is that of the last write if the record does not say."""
-        return (isinstance(self.value, dict) and position_of(self.value, self.revision)) or self.revision
+        return position_of(RunRecord(self.value), self.revision) or self.revision
 
 
 def check(period: Period, read: Read, now: float, key_use: KeyUse = KeyUse.NEW) -> Check:
@@ -180,21 +173,21 @@ def check(period: Period, read: Read, now: float, key_use: KeyUse = KeyUse.NEW) 
     use. If its renewal fails, the next call returns the renewal again.
     """
     record, revision = _read_record(period, read, linearizable=False)
-    done = record.get("state") == DONE
-    if period.explicit or not record:
+    done = record.state == DONE
+    if period.explicit or not record.stored:
         return Check(done)
     newest, newest_revision = read(NEWEST + period.name, False)
     if newest == period.key:
         return Check(done)
     # A process that has just started does not know its earlier keys. One long absence may be due to a backfill between
     # two rare calls, but a second one in a row means that the key recurs.
-    age, long = now - _last_change(record), _ABSENCE * period.ttl
+    age, long = now - record.last_change, _ABSENCE * period.ttl
     was_absent = key_use is KeyUse.NEW and age > long
     # If the record was superseded far in the future, the key has come back only because a clock was corrected.
-    if (key_use is KeyUse.REUSED and age > -long) or (was_absent and record.get("was_absent")):
+    if (key_use is KeyUse.REUSED and age > -long) or (was_absent and record.was_absent):
         return Check(done and not _has_lapsed(period, record, now), key_reused=True)
-    renewed = _touched(record, revision, now) | {"was_absent": was_absent}
-    update = Update({period.path: revision, NEWEST + period.name: newest_revision}, [Put(period.path, renewed)])
+    renewed = _touched(record, revision, now).updated(was_absent=was_absent)
+    update = Update({period.path: revision, NEWEST + period.name: newest_revision}, [Put(period.path, renewed.stored)])
     _replace_newest(period, _read_newest(period, read, newest), update, now)
     return Check(done, update)
 
@@ -208,21 +201,21 @@ def key_reused_warning(period: Period) -> str:
     )
 
 
-def obstacle(period: Period, read: Read, record: dict[str, Any], host: str | None, now: float) -> str | None:
+def obstacle(period: Period, read: Read, record: RunRecord, host: str | None, now: float) -> str | None:
     """Return the reason why the period must not run (DONE, PAUSED, RESTING or GIVEN_UP), or None if it may run.
 
     `host` is the name of the member on the caller's machine, if any. `now` is a Unix timestamp.
     """
-    if record.get("state") == DONE and not (period.trigger and period.trigger.again):
+    if record.state == DONE and not (period.trigger and period.trigger.again):
         return DONE
     if period.trigger is not None:
         return None
     for path in map(pause_path, pause_scopes(period.name)):
         if (pause := read_pause(path, read(path, False)[0], host)) and pause.is_active(now):
             return PAUSED
-    if record.get("state") == FAILED and _is_in_retry_delay(period, read, record, host, now):
+    if record.state == FAILED and _is_in_retry_delay(period, read, record, host, now):
         return RESTING
-    return GIVEN_UP if period.attempts is not None and _tries(record) >= period.attempts else None
+    return GIVEN_UP if period.attempts is not None and record.tries >= period.attempts else None
 
 
 def begin(period: Period, read: Read, by: str, now: float, host: str | None = None) -> RunStart | str:
@@ -236,72 +229,77 @@ def begin(period: Period, read: Read, by: str, now: float, host: str | None = No
     read = cache(read)  # the transaction must require the revisions that the decision was based on
     # After this read, plain reads also include everything that earlier holders of the lock wrote.
     previous, revision = _read_record(period, read, linearizable=True)
-    own = _StoredRecord(period.path, previous, revision)
-    is_lapsed = not period.explicit and _is_written_on(host, previous) and _has_lapsed(period, previous, now)
+    own = _StoredRecord(period.path, previous.stored, revision)
+    is_lapsed = not period.explicit and previous.is_written_on(host) and _has_lapsed(period, previous, now)
     if is_lapsed and read(NEWEST + period.name, False)[0] != period.key:
-        previous = {}
+        previous = RunRecord({})
     if reason := obstacle(period, read, previous, host, now):
         return reason
-    crashes = int(number_in(previous.get("crashes")) or 0) + (previous.get("state") == RUNNING)
-    if previous.get("state") == RUNNING and crashes > 1 and period.retry and period.trigger is None:
+    crashes = previous.crashes + (previous.state == RUNNING)
+    if previous.state == RUNNING and crashes > 1 and period.retry and period.trigger is None:
         # One crash may have any cause. After more, the job itself may be killing each worker that takes it over.
         delayed = period._replace(retry=_backoff(period.retry, crashes - 1), backoff=False)
-        update = end(delayed, read, previous | {"crashes": crashes, "host": host}, Failure(_CRASHED), now)
-        return RunStart(update.puts[-1].value, update)
+        update = end(delayed, read, previous.updated(crashes=crashes, host=host), Failure(_CRASHED), now)
+        return RunStart(RunRecord(update.puts[-1].value), update)
     newest, newest_revision = read(NEWEST + period.name, False)
     current = _read_newest(period, read, newest)
-    record = {"state": RUNNING, "tries": _tries(previous) + 1, "by": by, "began": now, "ended": None, "error": ""}
-    record |= _history(period, own, current)
-    record |= {"explicit": period.explicit, "keep": period.ttl, "host": host, "delay": period.delay(_tries(record))}
-    if period.attempts is not None and _tries(record) >= period.attempts:
-        record["is_last"] = True  # only for display: a later deployment may allow more attempts
-    if period.has_own_lock:
-        record["own_lock"] = True
-    if period.grace_end < math.inf:
-        record["grace_end"] = period.grace_end
-    if period.is_resumable:
-        record["resumable"] = True
+    record = _new_attempt(period, previous.tries + 1, by, now, host, _history(period, own, current))
     if period.is_scheduled:
-        record["last_due"] = successes.latest_in((before[:2] for before in (own, current) if before), now)
-    if previous:
-        record |= {"crashes": crashes, "earlier": history_after(previous, position_of(previous, revision))}
+        record = record.updated(last_due=successes.latest_in((before[:2] for before in (own, current) if before), now))
+    if previous.stored:
+        record = record.updated(crashes=crashes, earlier=previous.history_after(position_of(previous, revision)))
     ttl = period.ttl if period.explicit and newest != period.key else None
     if period.trigger is None:
         update = Update({path: read(path, False)[1] for path in map(pause_path, pause_scopes(period.name))}, [])
     else:
-        record["triggered_by"] = period.trigger.by
-        update = answer_trigger(period.trigger, key=period.key, tries=record["tries"])
+        record = record.updated(triggered_by=period.trigger.by)
+        update = answer_trigger(period.trigger, key=period.key, tries=record.tries)
     update.revisions[period.path] = revision
     update.revisions.update(_newest_condition(period, newest_revision))
-    update.puts.append(Put(period.path, record, ttl))
+    update.puts.append(Put(period.path, record.stored, ttl))
     if not period.explicit and newest != period.key:
-        if current is not None and isinstance(current.value, dict) and current.value.get("was_absent"):
+        if current is not None and (outgoing := RunRecord(current.value)).was_absent:
             # Keys that recur supersede each other by renewals. A new run, such as a backfill, is not a sign of that.
-            current = current._replace(value=current.value | {"was_absent": False})
+            current = current._replace(value=outgoing.updated(was_absent=False).stored)
         _replace_newest(period, current, update, now)
     return RunStart(record, update)
 
 
-def end(period: Period, read: Read, record: dict[str, Any], failure: Failure | None, now: float) -> Update:
+def _new_attempt(
+    period: Period, tries: int, by: str, now: float, host: str | None, history: dict[str, Any]
+) -> RunRecord:
+    """Return the record of an attempt that starts now, with the job's settings. `history` comes from `_history`."""
+    record = RunRecord({}).updated(state=RUNNING, tries=tries, by=by, began=now, ended=None, error="", **history)
+    record = record.updated(explicit=period.explicit, keep=period.ttl, host=host, delay=period.delay(tries))
+    if period.attempts is not None and tries >= period.attempts:
+        record = record.updated(is_last=True)
+    if period.has_own_lock:
+        record = record.updated(own_lock=True)
+    if period.grace_end < math.inf:
+        record = record.updated(grace_end=period.grace_end)
+    if period.is_resumable:
+        record = record.updated(resumable=True)
+    return record
+
+
+def end(period: Period, read: Read, record: RunRecord, failure: Failure | None, now: float) -> Update:
     """Return the update that records the end of a run. `record` comes from `begin`, and `failure` is None on success.
 
     The transaction must require the hold of the job's lock. It is idempotent.
     """
     puts = []
     if failure is None:
-        ended = record | {"state": DONE, "error": "", "ended": now, "last_success": now, "failures": 0}
+        ended = record.updated(state=DONE, error="", ended=now, last_success=now, failures=0)
         if period.is_scheduled and period.explicit:
             path = backfill_path(period.name)
             puts.append(Put(path, successes.latest([read(path, False)[0], successes.due_of(period.key)], now)))
     else:
-        delay, failures = period.delay(_tries(record)), int(number_in(record.get("failures")) or 0) + 1
-        ended = record | {"state": FAILED, "ended": now, "failures": failures, "retry": delay}
-        ended["error"] = stored_error(failure.error)
-        ended["traceback"] = stored_traceback(failure.traceback)
+        delay = period.delay(record.tries)
+        ended = record.updated(state=FAILED, ended=now, failures=(record.failures or 0) + 1, retry=delay)
+        ended = ended.updated(error=stored_error(failure.error), traceback=stored_traceback(failure.traceback))
         if delay:
-            puts.append(Put(retry_path(period.name, period.key), _tries(record), delay))
-    ended.pop("resumable", None)
-    update = _rewrite(period, read, ended)
+            puts.append(Put(retry_path(period.name, period.key), record.tries, delay))
+    update = _rewrite(period, read, ended.without("resumable").stored)
     return update._replace(puts=puts + update.puts)
 
 
@@ -323,31 +321,13 @@ def _newest_condition(period: Period, revision: int) -> dict[str, int]:
     return {NEWEST + period.name: revision} if period.has_own_lock and not period.explicit else {}
 
 
-def is_unchanged(started: dict[str, Any], stored: object) -> bool:
-    """Return whether `stored` is still the record `started`, with which an attempt began."""
-    if not isinstance(stored, dict):
-        return False
-    return all(stored.get(field) == started.get(field) for field in stored | started if field not in DETAILS)
-
-
-def is_success_of(started: dict[str, Any], stored: object) -> bool:
-    """Return whether `stored` records the success of the attempt that began with the record `started`."""
-    if not isinstance(stored, dict) or stored.get("state") != DONE:
-        return False
-    return all(stored.get(field) == started[field] for field in ("tries", "by", "began"))
-
-
-def displaced(period: Period, read: Read) -> list[dict[str, Any]]:
+def displaced(period: Period, read: Read) -> list[RunRecord]:
     """Return the records of the resumable attempts that a run of `period` would repeat or supersede."""
     records = [_read_record(period, read, linearizable=True)[0]]
     is_serial = not (period.explicit or period.has_own_lock)
     if is_serial and (current := _read_newest(period, read, read(NEWEST + period.name, False)[0])):
-        records.append(current.value)
-    return list(filter(is_resumable, records))
-
-
-def is_resumable(record: object) -> bool:
-    return isinstance(record, dict) and record.get("state") == RUNNING and record.get("resumable") is True
+        records.append(RunRecord(current.value))
+    return [record for record in records if record.is_resumable]
 
 
 def retry_delay(period: Period, read: Read, host: str | None) -> tuple[int, float]:
@@ -356,61 +336,56 @@ def retry_delay(period: Period, read: Read, host: str | None) -> tuple[int, floa
     That time is infinity if only the expiry of the delay's key ends it.
     """
     record, _ = _read_record(period, read, linearizable=False)
-    ended, retry = number_in(record.get("ended")), number_in(record.get("retry", period.retry))
-    if record.get("state") != FAILED or ended is None or retry is None or not _is_written_on(host, record):
-        return _tries(record), math.inf
-    return _tries(record), ended + retry
+    ended = record.ended
+    retry = record.retry_or(period.retry)
+    if record.state != FAILED or ended is None or retry is None or not record.is_written_on(host):
+        return record.tries, math.inf
+    return record.tries, ended + retry
 
 
 def is_period(entry: Entry) -> bool:
     """Return True if `entry` definitely records a regular period. A run with an explicit key is not regular."""
-    if not isinstance(entry.value, dict):
+    record = RunRecord(entry.value)
+    if not record.is_dict:
         return False
-    if "explicit" in entry.value:
-        return entry.value["explicit"] is False
+    if not record.is_from_first_releases:
+        return record.explicit is False
     # Older releases write a record at the start and the end of each try, and again only when it is superseded.
-    return entry.version > 2 * max(1, _tries(entry.value))
+    return entry.version > 2 * max(1, record.tries)
 
 
 def has_expired(period: Period, entry: Entry, host: str, now: float) -> bool:
     """Return whether the TTL of the record `entry` has passed. `now` is the current time on `host`."""
-    record = entry.value
-    if entry.expires is None or summarize(entry.key, record) is None or not _is_written_on(host, record):
+    record = RunRecord(entry.value)
+    if entry.expires is None or summarize(entry.key, entry.value) is None or not record.is_written_on(host):
         return False
     # Older releases do not store `keep`, and theirs may have been longer than the caller's.
-    keep = number_in(record.get("keep")) or max(period.ttl, entry.expires)
-    return now - _last_change(record) >= keep
+    keep = record.keep or max(period.ttl, entry.expires)
+    return now - record.last_change >= keep
 
 
-def _has_lapsed(period: Period, record: dict[str, Any], now: float) -> bool:
+def _has_lapsed(period: Period, record: RunRecord, now: float) -> bool:
     """Return whether a superseded record is past its retention time (`keep`).
 
     This matters when the record's period key is used again. Such a record may still exist, because its TTL pauses while
     no member is running. Also, if all of the job's keys recur, no new run starts that would delete the record.
     """
-    keep = number_in(record.get("keep")) or period.ttl
-    return bool(record.get("was_absent")) and now - _last_change(record) >= keep
+    keep = record.keep or period.ttl
+    return record.was_absent and now - record.last_change >= keep
 
 
-def _is_in_retry_delay(period: Period, read: Read, record: dict[str, Any], host: str | None, now: float) -> bool:
+def _is_in_retry_delay(period: Period, read: Read, record: RunRecord, host: str | None, now: float) -> bool:
     """Return whether a failed run is still in its retry delay.
 
     The delay ends when its key expires, regardless of wall clocks. That TTL pauses while no member is running, so the
     host that recorded the failure also measures the delay with its own clock.
     """
-    ended, retry = number_in(record.get("ended")), number_in(record.get("retry", period.retry))
+    ended = record.ended
+    retry = record.retry_or(period.retry)
     # The difference is negative if the clock was set back. Waiting for it to catch up could take years.
-    if ended is not None and retry is not None and _is_written_on(host, record) and abs(now - ended) >= retry:
+    if ended is not None and retry is not None and record.is_written_on(host) and abs(now - ended) >= retry:
         return False
     return bool(read(retry_path(period.name, period.key), False)[1])
-
-
-def _is_written_on(host: str | None, record: dict[str, Any]) -> bool:
-    """Return whether the record's timestamps come from the given host's clock.
-
-    Older releases do not store the host, so their records match any host.
-    """
-    return host is not None and record.get("host", host) == host
 
 
 def _backoff(first: float, count: int) -> float:
@@ -418,23 +393,15 @@ def _backoff(first: float, count: int) -> float:
     return max(first, min(first * 2.0 ** min(count - 1, 32), _BACKOFF_SECONDS_MAX))
 
 
-def _tries(record: dict[str, Any]) -> int:
-    return record["tries"] if isinstance(record.get("tries"), int) else 0
-
-
-def _last_change(record: dict[str, Any]) -> float:
-    return max(number_in(record.get(field)) or 0.0 for field in ("began", "ended", "changed"))
-
-
-def _touched(record: dict[str, Any], revision: int, now: float) -> dict[str, Any]:
+def _touched(record: RunRecord, revision: int, now: float) -> RunRecord:
     """Return a copy of the record for superseding or renewing it. `revision` is its current revision."""
-    return record | {"changed": max(now, _last_change(record)), "revision": position_of(record, revision)}
+    return record.updated(changed=max(now, record.last_change), revision=position_of(record, revision))
 
 
-def _read_record(period: Period, read: Read, *, linearizable: bool) -> tuple[dict[str, Any], int]:
+def _read_record(period: Period, read: Read, *, linearizable: bool) -> tuple[RunRecord, int]:
     """Return the period's record and its revision. A malformed value is treated as an empty record."""
     value, revision = read(period.path, linearizable)
-    return value if isinstance(value, dict) else {}, revision
+    return RunRecord(value), revision
 
 
 def _read_newest(period: Period, read: Read, newest: object) -> _StoredRecord | None:
@@ -478,6 +445,6 @@ def _replace_newest(period: Period, current: _StoredRecord | None, update: Updat
     if current is not None:
         update.revisions[current.path] = current.revision
         value = current.value
-        if isinstance(value, dict):
-            value = _touched(value, current.revision, now) | {"keep": period.ttl}
+        if (record := RunRecord(value)).is_dict:
+            value = _touched(record, current.revision, now).updated(keep=period.ttl).stored
         update.puts.append(Put(current.path, value, period.ttl))

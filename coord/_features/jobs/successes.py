@@ -14,7 +14,8 @@ from typing import Any
 
 from coord._records.job_attempts import attempts_in
 from coord._records.job_keys import backfill_path
-from coord._records.job_summary import DONE, RECORDS, job_of, record_path, summarize
+from coord._records.job_record import DONE, RunRecord
+from coord._records.job_summary import RECORDS, job_of, record_path, summarize
 from coord._records.stored_values import number_in
 from coord._records.timetable import SCHEDULES, Timetable, period_key
 from coord.errors import ConfigurationError
@@ -39,11 +40,10 @@ def latest(dues: Iterable[object], now: float) -> float | None:
 def latest_in(records: Iterable[tuple[str, Any]], now: float) -> float | None:
     """Return the latest successful due time that the records know of. Each record comes with its config key."""
     dues = []
-    for path, record in records:
-        if isinstance(record, dict):
-            dues.append(record.get("last_due"))
-            if any(attempt.state == DONE for attempt in attempts_in(path, record)):
-                dues.append(due_of(job_of(path)[1]))
+    for path, value in records:
+        dues.append(RunRecord(value).last_due)
+        if any(attempt.state == DONE for attempt in attempts_in(path, value)):
+            dues.append(due_of(job_of(path)[1]))
     return latest(dues, now)
 
 

@@ -13,11 +13,12 @@ from typing import Any
 
 from coord._features.jobs.listing import serving_workers
 from coord._features.jobs.records import DONE, RUNNING, record_path
-from coord._features.jobs.rules import Put, Update, is_resumable
+from coord._features.jobs.rules import Put, Update
 from coord._features.jobs.sets.store import completed_dues, find_item
 from coord._features.jobs.store import JobStore
 from coord._features.jobs.successes import due_of
 from coord._records.job_attempts import Attempt, attempts_in
+from coord._records.job_record import RunRecord
 from coord._records.job_state import read_run
 from coord._records.job_summary import INTERRUPTED
 from coord._records.job_trigger import new_trigger_path, trigger_fields
@@ -116,7 +117,11 @@ def _wait_for_end(store: JobStore, name: str, key: str, number: int, deadline: f
                 # The success of a single run has deleted its record.
                 return Attempt(key, number, DONE, "a worker", began, store.now(), "", "", "")
             is_interrupted = (run := read_run(path, record, revision)) and not run.belongs_to(holder)
-            if attempt is not None and is_interrupted and not (is_resumable(record) and store.clock() < resumes_by):
+            if (
+                attempt is not None
+                and is_interrupted
+                and not (RunRecord(record).is_resumable and store.clock() < resumes_by)
+            ):
                 return attempt._replace(state=INTERRUPTED)
             # A run that outlives its record's TTL writes the record again when it ends.
             if attempt is None and (revision or holder is None):

@@ -18,6 +18,7 @@ from coord._features.jobs.recorder import RunRecorder
 from coord._features.jobs.records import DONE, GIVEN_UP, PAUSED, RAN, RESTING, RETRY_SECONDS, check_key, timestamp
 from coord._features.jobs.rules import Period
 from coord._features.usage.arguments import NAME_BYTES_MAX, check_name
+from coord._records.job_record import RunRecord
 from coord._records.names import job_lock
 from coord.cli.connection.job_store import ANSWER_SECONDS, ControlStore
 from coord.cli.connection.selection import selected
@@ -166,10 +167,9 @@ class _CommandRun:
 
     def _end(self, failure: rules.Failure | None, now: float) -> None:
         stored, revision = self._store.read(self._period.path, True)
-        is_own = isinstance(stored, dict) and all(
-            stored.get(key) == self.recorder.record[key] for key in ("tries", "began")
-        )
-        if is_own and stored.get("ended") is not None:
+        record = RunRecord(stored)
+        is_own = record.has_same_start(self.recorder.record)
+        if is_own and record.has_ended:
             return  # the run was cancelled, or only the answer to an earlier attempt was lost
         # Without transactions, the write cannot require the hold. The record must then still belong to this run.
         is_fenced = self._store.supports("commit")

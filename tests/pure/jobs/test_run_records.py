@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from coord._consensus.machine.values import encode_value
+from coord._records.job_record import KEYS
 from pure.jobs.run_records import SCENARIOS, lines_of
 
 RELEASED = Path(__file__).with_name("run_records_0_8_0.txt").read_text(encoding="utf-8")
@@ -20,3 +22,7 @@ RELEASED = Path(__file__).with_name("run_records_0_8_0.txt").read_text(encoding=
 def test_the_stored_bytes_are_those_of_0_8_0(name: str) -> None:
     expected = dict(zip(SCENARIOS, RELEASED.split("\n\n"), strict=True))
     assert lines_of(name) == expected[name].splitlines()
+
+
+def test_the_scenarios_store_every_declared_key() -> None:
+    assert [key for key in KEYS if repr(encode_value(key))[2:-1] not in RELEASED] == []

@@ -5,6 +5,7 @@ from __future__ import annotations
 from coord._features.jobs import rules, successes
 from coord._features.jobs.records import record_path
 from coord._records.job_keys import backfill_path
+from coord._records.job_record import RunRecord
 from coord._records.timetable import Timetable, period_key
 
 NOW = 1_800_000_000.0
@@ -43,6 +44,6 @@ def test_malformed_values_are_ignored():
 
 def test_a_backfill_can_be_recorded_without_room_for_a_new_key():
     period = rules.Period("job", period_key(NOW - 60), explicit=True, is_scheduled=True)
-    update = rules.end(period, lambda path, linearizable: (None, 0), {}, None, NOW)
+    update = rules.end(period, lambda path, linearizable: (None, 0), RunRecord({}), None, NOW)
     assert [put.key for put in update.puts] == [backfill_path("job"), period.path]
     assert [put.key for put in update.without_details().puts] == [period.path]

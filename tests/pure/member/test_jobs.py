@@ -14,7 +14,7 @@ from coord._consensus.machine.records import make_row
 from coord._consensus.machine.values import decode_value, encode_value
 from coord._features.jobs import rules as job_rules
 from coord._features.jobs.rules import Period
-from coord._records.job_attempts import EARLIER_MAX
+from coord._records.job_record import EARLIER_MAX
 from coord._records.job_summary import JobSummary, summarize
 from coord._records.job_trigger import Trigger
 from coord._reporting import job_index as jobs

@@ -9,6 +9,7 @@ from coord._features.jobs.stacks import describe, traceback_of
 from coord._platform.passwords import without_passwords
 from coord._platform.strings import shortened
 from coord._records.job_attempts import attempts_in
+from coord._records.job_record import RunRecord
 from coord._records.job_summary import summarize
 from coord.cli.jobs.once_ls import _entries
 
@@ -47,7 +48,7 @@ def test_passwords_are_masked_before_a_text_is_shortened() -> None:
         text = f"{'x' * padding} {'y' * 3000} postgresql://db/app?password={PASSWORD} {'z' * padding}"
         assert "§" not in describe(OSError(text)) + traceback_of(OSError(text))
         failure = rules.Failure(text, text)
-        update = rules.end(rules.Period("backup", "today"), lambda *_: (None, 0), {"tries": 1}, failure, 1.0)
+        update = rules.end(rules.Period("backup", "today"), lambda *_: (None, 0), RunRecord({"tries": 1}), failure, 1.0)
         assert "§" not in repr(update.puts)
 
 

@@ -29,8 +29,8 @@ from coord._consensus.paxos.operations import (
     SETTLE,
     UNSENT,
 )
-from coord._features.calls import lost_terms
 from coord._features.calls.caller import Caller
+from coord._features.running import lost_terms
 from coord._features.signatures import Updated
 from coord._features.usage import misuse
 from coord._features.usage.arguments import check_name, check_ttl

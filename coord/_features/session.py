@@ -15,7 +15,7 @@ from coord._client import lease as leases
 from coord._client.lease import Lease
 from coord._durations import in_seconds
 from coord._features.calls.caller import Caller, HasCaller, caller_of
-from coord._features.calls.losses import report_loss_hook, report_session_id, report_state
+from coord._features.running.reports import report_loss_hook, report_session_id, report_state
 from coord._features.usage import misuse
 from coord._platform.callbacks import check_ignored, check_sync
 from coord._platform.logs import Log

@@ -18,7 +18,6 @@ from typing import Any, TypeVar
 
 from coord._features.callables import signature_of
 from coord._features.calls.caller import Caller, CallerVar
-from coord._features.locks.held_work import NotStarted
 from coord._features.usage import misuse
 from coord._platform import logs
 from coord._platform.callbacks import check_ignored, discard, implementation, is_async, name_of
@@ -34,6 +33,10 @@ _REMEDY = (
     "Pass a function that takes a coord.Work and returns a synchronous context manager, such as a generator function "
     "with @contextlib.contextmanager. It also surrounds coroutine functions."
 )
+
+
+class NotStarted(Exception):
+    """A hook was not started, because its term or lease ended while it waited for a wrapper or the event loop."""
 
 
 def add_wrapper(caller: Caller, wrapper: Callable[[Work], AbstractContextManager[object]]) -> None:

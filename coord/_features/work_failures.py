@@ -14,7 +14,7 @@ from coord._features.calls.caller import Caller, CallerVar
 from coord._features.config.config_map import ConfigMap
 from coord._features.elections.leadership import Leadership
 from coord._features.jobs.stacks import describe, traceback_of
-from coord._features.locks.hold import request_of
+from coord._features.locks.hold_state import request_of
 from coord._platform.logs import Log
 from coord._platform.mutexes import new_lock
 from coord._platform.passwords import without_passwords

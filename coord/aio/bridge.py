@@ -17,10 +17,10 @@ from coord._client.conditions import RESPONSE_SECONDS
 from coord._client.loop import Loop
 from coord._durations import in_seconds
 from coord._features.calls.caller import Caller, CallerVar, caller_of
-from coord._features.calls.losses import for_caller
 from coord._features.calls.steps import Steps
 from coord._features.coordinator import Coordinator
 from coord._features.hung_callbacks import ASYNC_CALLBACKS
+from coord._features.running.enclosing import for_caller
 from coord._features.usage.arguments import timeout_seconds
 from coord._platform.callbacks import check_callable
 from coord._platform.clock import clock

@@ -27,7 +27,8 @@ from coord._features.jobs.controls import JobControls
 from coord._features.jobs.invocation import NO_THREAD
 from coord._features.jobs.once import JobSettings
 from coord._features.jobs.records import JobRun
-from coord._features.locks.held_work import is_inside_work, working_under
+from coord._features.locks.hold_state import state_of
+from coord._features.running.enclosing import is_inside_work, working_under
 from coord._features.signatures import JobParameters, JobResult, P, T
 from coord._platform.callbacks import check_callable, check_result, is_async
 from coord._platform.event_loops import Cancellations, Interruption, outcome_of, this_task
@@ -301,7 +302,7 @@ async def _await_function(run: JobInvocation, hold: Hold, call: Callable[..., Aw
         run.holds.check()  # a cancellation would take effect only at the function's first `await`
         work = call(hold=hold)
         run.coroutine = weakref.ref(work)
-        with run.holds.cancellable(), working_under(hold, job=run.holds), reporting_cancellation(run):
+        with run.holds.cancellable(), working_under(state_of(hold), job=run.holds), reporting_cancellation(run):
             result = await work
     except BaseException as error:
         if interruption.end(error):

@@ -14,7 +14,8 @@ from typing import Any
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._features.elections.leadership import Leadership
 from coord._features.jobs.stacks import stack_of
-from coord._features.locks.hold import Hold, is_held, request_of
+from coord._features.locks.hold import Hold
+from coord._features.locks.hold_state import request_of, state_of
 from coord._platform.event_loops import OverrunTimer
 from coord._platform.logs import Log
 
@@ -35,7 +36,7 @@ def _start(hold: Hold, task: asyncio.Task[Any]) -> asyncio.TimerHandle:
 
 
 def _report(hold: Hold, seconds: float, task: asyncio.Task[Any]) -> None:
-    if isinstance(hold, Leadership) and is_held(hold):
+    if isinstance(hold, Leadership) and state_of(hold).is_held():
         return  # a term that steps down keeps its lock, and its cleanup may take `stop_timeout`
     if not task.done():  # a block in an async generator can outlive its task
         _log.error(

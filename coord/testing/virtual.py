@@ -19,8 +19,8 @@ from coord._client.loop import Loop
 from coord._client.proposals import Maker, Proposal
 from coord._client.reads import Read
 from coord._features.calls.caller import caller_of
-from coord._features.calls.losses import call_for, for_caller
 from coord._features.coordinator import set_backend
+from coord._features.running.enclosing import call_for, for_caller
 from coord._platform.observed_events import ObservedEvent
 from coord._platform.threads import Dispatcher, LoopFuture, Task, Waitable, Waiter, attempt, copy_error
 from coord._process.coordinators.serving import KitMode

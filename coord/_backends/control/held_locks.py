@@ -38,7 +38,8 @@ from coord._features.calls.caller import Caller
 from coord._features.calls.steps import WaitStep
 from coord._features.elections.leadership import encode
 from coord._features.elections.transfers.responder import CANNOT_CAMPAIGN, IS_STOPPING, Incumbent, answer_transfers
-from coord._features.locks.hold import Hold, end_of, reason_of, release_to, request_of, withdraw_or_release
+from coord._features.locks.hold import Hold, release_to
+from coord._features.locks.hold_state import request_of, state_of
 from coord._features.locks.lock import Acquisition, Lock, gate_notice
 from coord._features.usage.arguments import check_name
 from coord._member.lease_file import LeaseFile
@@ -234,10 +235,10 @@ class _CommandHold:
             self._maintain()
         finally:
             self._loop.post(self._end_answering)
-            if not end_of(self.hold) or reason_of(self.hold) == REVOKED:
+            if not state_of(self.hold).has_ended or state_of(self.hold).reason == REVOKED:
                 # The program may still be running, and a clean stop of this node would release the lock.
                 self._wait_for_lease_expiry()
-                withdraw_or_release(self.hold)
+                state_of(self.hold).withdraw_or_release()
 
     # -- before it is granted
 
@@ -337,7 +338,7 @@ class _CommandHold:
             if self._wait_for_release_request(options.keepalive / 2):
                 self._release()
                 return
-        self._send(LOST, reason_of(hold))
+        self._send(LOST, state_of(hold).reason)
 
     def _send_lease(self, options: Options) -> None:
         """Send the new expiry time to the command if the lease has been renewed."""
@@ -366,7 +367,7 @@ class _CommandHold:
     def _wait_for_lease_expiry(self) -> None:
         """Wait for the lease that was promised to the command to expire. Its program has been killed by then."""
         while (left := self.promised - clock()) > 0:
-            if self.hold.lost.is_set() and reason_of(self.hold) != REVOKED:
+            if self.hold.lost.is_set() and state_of(self.hold).reason != REVOKED:
                 return  # the loss may be only local, so keep the lease on record for the member's next process
             if wait_readable([self._wake_read.fileno()], left):
                 self._drain()

@@ -31,10 +31,10 @@ from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.lock_table import Delay, HoldRecord, Waiting
 from coord._consensus.machine.records import DELETE, PUT, KeyChange, KeyRecord
 from coord._consensus.wire.owner_names import shown
-from coord._features.calls import lost_terms
 from coord._features.calls.caller import Caller
 from coord._features.calls.config_writes import Entry, entry_of
 from coord._features.calls.remote_view import is_valid_key_text
+from coord._features.running import lost_terms
 from coord._platform.threads import copy_error
 from coord._reporting.sessions import served_work
 from coord._reporting.state_report import LockView

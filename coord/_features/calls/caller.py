@@ -19,9 +19,10 @@ from coord._client.proposals import EXPIRED, WITHDRAWN, Maker
 from coord._client.view import ConfigReader, ConsensusView, GroupView
 from coord._consensus.machine.commands import WINDOW
 from coord._durations import in_seconds
-from coord._features.calls import lost_terms, steps
+from coord._features.calls import steps
 from coord._features.calls.config_writes import check_max_age, check_revision
 from coord._features.calls.status import Status
+from coord._features.running import lost_terms
 from coord._platform import forks
 from coord._platform.clock import clock
 from coord._platform.statements import InterruptSafeCondition

@@ -16,7 +16,7 @@ from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.values import Value, decode_value, encode_value
 from coord._consensus.security.permissions import not_allowed
 from coord._durations import in_seconds
-from coord._features.calls.losses import report_loss
+from coord._features.running.reports import report_loss
 from coord._records.names import ELECTION, shown_lock
 from coord.errors import (
     Conflict,

@@ -25,8 +25,8 @@ from coord._client.view import (
 from coord._client.watches import Event, Watch
 from coord._consensus.machine.history import InitialEvents
 from coord._consensus.machine.records import PUT, KeyChange, KeyRecord
-from coord._features.calls import lost_terms
 from coord._features.calls.caller import Caller
+from coord._features.running import lost_terms
 from coord._member import queries
 from coord._member.local_copy import FIRST_COPY_SECONDS, LocalCopy
 from coord._platform.gil import yield_gil

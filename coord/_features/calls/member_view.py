@@ -9,8 +9,8 @@ from typing import TypeVar
 from coord._client.view import Answered, ConsensusView, Later, timeout_error
 from coord._consensus.machine import transaction_rows
 from coord._consensus.paxos.operations import UNSENT, RegisterCall
-from coord._features.calls import lost_terms
 from coord._features.calls.local_view import LocalView
+from coord._features.running import lost_terms
 from coord._member import queries
 from coord._member.membership_requests import MembershipRequest
 from coord._member.replica import Replica, member_of

@@ -61,11 +61,11 @@ from coord._consensus.wire.client_messages import (
     WatchPosition,
 )
 from coord._consensus.wire.frame import may_be_same_group
-from coord._features.calls import lost_terms
 from coord._features.calls.caller import Caller
 from coord._features.calls.diagnosis import Diagnosis
 from coord._features.calls.inline_caller import inline_call, inline_write
 from coord._features.calls.local_reads import LocalReads
+from coord._features.running import lost_terms
 from coord._member.membership_requests import FORCE, LEARNER
 from coord._platform.logs import Log
 from coord._platform.strings import plain

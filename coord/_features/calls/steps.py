@@ -19,7 +19,7 @@ from coord._client.proposals import EXPIRED, WITHDRAWN, Maker, Proposal
 from coord._client.reads import Read
 from coord._client.view import ConsensusView
 from coord._consensus.machine.replies import DENIED, intent_in
-from coord._features.calls import lost_terms
+from coord._features.running import lost_terms
 from coord._platform.threads import Waiter, copy_error
 from coord.errors import CoordError
 

@@ -28,10 +28,10 @@ from coord._features.calls.config_writes import (
     put_arguments,
     renew_arguments,
 )
-from coord._features.calls.losses import call_for
 from coord._features.config.watching import watch_keys
 from coord._features.locks.hold import Hold, requirement
 from coord._features.locks.lock import Lock, abandon
+from coord._features.running.enclosing import call_for
 from coord._features.signatures import Updated
 from coord._features.usage import guesses, misuse
 from coord._platform.callbacks import check_sync

@@ -20,11 +20,11 @@ from coord._client.lease import JEOPARDY, Lease
 from coord._client.lease import SUSPENDED as LEASE_SUSPENDED
 from coord._client.lock_request import GRANTED, WAITING, LockRequest
 from coord._client.loop import Loop
-from coord._features.calls.losses import next_moment
 from coord._features.elections.leadership import SUSPENDED, Leadership, calls_of, may_work
 from coord._features.elections.stuck import StuckWork
 from coord._features.elections.term import Cause, Event, State, Term, wait_until
-from coord._features.locks.hold import lapse, request_of, retire
+from coord._features.locks.hold_state import request_of, state_of
+from coord._features.running.shown import next_moment
 from coord._platform.green_threads import is_gevent_patched
 from coord._platform.logs import Log
 from coord._platform.scopes import Scope
@@ -353,7 +353,7 @@ class Campaign:
     def _abandon(self, term: Term) -> None:
         if term.apply(Event.WITHDRAWN):
             term.loop.engine.requests.abandon(request_of(term.leadership))
-            retire(term.leadership)
+            state_of(term.leadership).retire()
             self._on_ended(term)
 
     # -- leaving LEADING
@@ -391,7 +391,7 @@ class Campaign:
         if not term.keeps_lock:
             self._abandon(term)  # `run_locked` may have delayed the grant until after the loss
             return
-        lapse(term.leadership, SUSPENDED)
+        state_of(term.leadership).lose(SUSPENDED)
         if term.state is State.LEADING:
             self._stop_leading(term, Event.EXPIRED, reason)
         else:
@@ -416,7 +416,7 @@ class Campaign:
     def _check_tasks(self, term: Term) -> None:
         if term.tasks or not term.apply(Event.TASKS_ENDED):
             return
-        retire(term.leadership)  # sets `lost`, which cancels the async `leader_only` calls
+        state_of(term.leadership).retire()  # sets `lost`, which cancels the async `leader_only` calls
         if term.state is State.DRAINING:
             self._check_calls(term)
             return

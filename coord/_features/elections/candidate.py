@@ -17,7 +17,6 @@ from coord._client.lock_request import LockRequest
 from coord._client.loop import Loop
 from coord._features.callables import ignoring_arguments
 from coord._features.calls.caller import Caller, CallerVar
-from coord._features.calls.losses import call_for, report_loss
 from coord._features.calls.transferred import record_transfer
 from coord._features.elections import redeclared
 from coord._features.elections.campaign import Campaign, Owner, Wording
@@ -28,8 +27,10 @@ from coord._features.elections.stuck import OnStuck, StuckWork
 from coord._features.elections.term import Cause, State, Term
 from coord._features.elections.transfers.responder import CANNOT_CAMPAIGN, IS_STOPPING, Incumbent, answer_transfers
 from coord._features.locks.closing import check_acquire, keep_for_calls
-from coord._features.locks.hold import request_of
+from coord._features.locks.hold_state import request_of
 from coord._features.locks.lock import lock_delay
+from coord._features.running.enclosing import call_for
+from coord._features.running.reports import report_loss
 from coord._features.usage import election_mistakes as mistakes
 from coord._features.usage import misuse
 from coord._features.usage.reserved_names import warn_if_reserved

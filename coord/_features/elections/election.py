@@ -12,7 +12,6 @@ from typing import Any, Literal, TypeVar
 from coord._client.loop import Loop
 from coord._consensus.machine.commands import OWNER_BYTES_MAX
 from coord._features.calls.caller import Caller, HasCaller, caller_of
-from coord._features.calls.losses import CURRENT_RUN, report_loss, report_loss_hook
 from coord._features.elections import endings
 from coord._features.elections.candidate import (
     Candidate,
@@ -27,9 +26,11 @@ from coord._features.elections.hooks import warn_about_exit
 from coord._features.elections.leadership import Leader, Leadership, Observation, encode, on_read, read
 from coord._features.elections.stuck import check_stopping, warn_if_abort_is_late
 from coord._features.elections.term import Cause, Term
-from coord._features.locks.held_work import report_leader_check, working_under
 from coord._features.locks.hold import why_not_held
+from coord._features.locks.hold_state import state_of
 from coord._features.locks.lock import check_delay, gate_notice
+from coord._features.running.enclosing import current_run, working_under
+from coord._features.running.reports import report_leader_check, report_loss, report_loss_hook
 from coord._features.usage.arguments import FOREVER, check_name, check_number, check_ttl, timeout_seconds
 from coord._platform.callbacks import check_result, check_sync
 from coord._platform.logs import Log
@@ -263,7 +264,7 @@ class Election:
     def _report_ended_terms(self) -> None:
         """Report this process's terms that ended during the caller's run, because the current leader reveals them."""
         report_leader_check(self._caller, self.name)
-        if CURRENT_RUN.get() is not None:
+        if current_run() is not None:
             for candidate in self._candidate, *(candidates_for(self._caller, self.name) or ()):
                 report_loss(candidate.campaign.term_ended_at)
 
@@ -286,7 +287,7 @@ class Election:
     def _serve(self, term: Term, call: Callable[[], T]) -> tuple[Verdict, T | None]:
         """Make the call of `run` for one term, and return the verdict and the result."""
         try:
-            with working_under(term.leadership):
+            with working_under(state_of(term.leadership)):
                 term.leadership.check()  # this process may have been paused since it was elected
                 result = check_result(call(), "Election.run")
         except SystemExit:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import Enum, Flag, auto
 
-from coord._features.calls.losses import call_for
 from coord._features.elections.term import Cause, State, Term
+from coord._features.running.enclosing import call_for
 from coord._platform.interrupts import interrupt_in
 from coord.errors import LeadershipLost, OutcomeUnknown, OwnershipError, RetryableError
 

@@ -14,8 +14,9 @@ from coord._features.elections.campaign import Campaign
 from coord._features.elections.endings import Form, Verdict
 from coord._features.elections.leadership import may_work
 from coord._features.elections.term import Cause, State, Term
-from coord._features.locks.held_work import NotStarted, working_under
-from coord._features.work import AsyncHook, WorkCall
+from coord._features.locks.hold_state import state_of
+from coord._features.running.enclosing import working_under
+from coord._features.work import AsyncHook, NotStarted, WorkCall
 from coord._features.work_failures import record_failure
 from coord._platform.callbacks import is_async, name_of
 from coord._platform.logs import Log
@@ -176,7 +177,7 @@ class Hooks:
                 progress.called += 1
             self._watch(progress)
             try:
-                with working_under(leadership):
+                with working_under(state_of(leadership)):
                     error = self._call(term, "on_elected", hook, partial(may_work, leadership))
             except NotStarted:
                 progress.called -= 1

@@ -24,7 +24,9 @@ from coord._consensus.machine.commands import LOCK_VALUE_BYTES_MAX
 from coord._consensus.machine.values import decode_value, encode_value
 from coord._features.calls.caller import Caller, HasCaller
 from coord._features.locks.closing import wait_for_update
-from coord._features.locks.hold import Hold, is_held
+from coord._features.locks.hold import Hold
+from coord._features.locks.hold_state import HoldState
+from coord._features.running.reports import report_invalid
 from coord._platform.callbacks import check_ignored, check_sync
 from coord._platform.logs import Log
 from coord._platform.threads import Bell, copy_error
@@ -62,6 +64,24 @@ class Leader:
     since: float
 
 
+class _LeadershipState(HoldState):
+    lost_error = LeadershipLost
+    #: Receives the reason of a loss that the loop's thread has found.
+    on_end: Callable[[str], None]
+
+    def explain_end(self) -> str:
+        if self.reason == SUSPENDED:
+            return f"{self._loss_message}. Another candidate may lead now"
+        return super().explain_end()
+
+    def _signal_loss(self) -> None:
+        self.lost.set()  # the candidate sets `stopping` when it ends the term
+
+    def _on_lost(self, request: LockRequest, reason: str) -> None:
+        super()._on_lost(request, reason)
+        self.on_end(reason)
+
+
 class Leadership(Hold):
     """One leadership term. It ends immediately and permanently when its session's lease expires.
 
@@ -72,7 +92,8 @@ class Leadership(Hold):
     stopped. The `lost` event is set when the term has ended for any reason.
     """
 
-    _lost_error = LeadershipLost
+    _state_type = _LeadershipState
+    _state: _LeadershipState
     _kind = "leadership"
 
     def __init__(
@@ -90,20 +111,16 @@ class Leadership(Hold):
         The background loop calls the `ended` callback if the leadership is lost.
         """
         super().__init__(coordinator, loop, notify, **arguments)
-        self._election_name = election
-        self._on_end = ended
+        self._state.name = election
+        self._state.on_end = ended
         self._on_release = give_up
         self._calls: dict[object, int] = {}
-        #: The threads that have been shown the end of the term. coord's own threads check for it too.
-        self._shown_to: set[int] = set()
-        #: Whether an `on_lost` callback has been dispatched. It can pass the loss on to any thread.
-        self._has_called_back = False
         self._request.on_overdue = None  # a term ends earlier, as soon as its lease runs out
 
     @property
     def name(self) -> str:
         """The name of the election."""
-        return self._election_name
+        return self._state.name
 
     @property
     def value(self) -> Any:
@@ -116,7 +133,7 @@ class Leadership(Hold):
         Raises LeadershipLost if leadership is not held, OutcomeUnknown on timeout, QuotaExceeded for more than 4096
         bytes, and ValueError for a value that cannot be stored.
         """
-        self._check_process()
+        self._state.check_process()
         data = encode_value(value)
         if len(data) > LOCK_VALUE_BYTES_MAX:
             raise QuotaExceeded(f"the value has {len(data)} bytes (limit {LOCK_VALUE_BYTES_MAX}); nothing was changed")
@@ -129,50 +146,19 @@ class Leadership(Hold):
                 "The value may or may not have been published."
             )
         if answer[0] != replies.OK:
-            self._report_loss()
+            report_invalid(self._state)
             raise LeadershipLost(f"leadership {self.name!r} was lost before its value was changed")
         self._request.value = data
 
     def release(self) -> None:
         """Resign, like `Election.resign()`."""
-        self._check_process()
+        self._state.check_process()
         if self.stopping.is_set():
             raise NotHeld(f"Cannot resign leadership {self.name!r}, because the term is already ending or has ended.")
         self._on_release()
 
     def downgrade(self) -> int:
         raise TypeError(f"leadership {self.name!r} cannot be shared")
-
-    # -- internal
-
-    def _is_shown_to(self, thread: int) -> bool:
-        return self._has_called_back or thread in self._shown_to
-
-    def _call_back(self) -> None:
-        if self._callbacks:
-            self._has_called_back = True
-        super()._call_back()
-
-    def _on_stopping_seen(self) -> None:
-        self._shown_to.add(threading.get_ident())
-        super()._on_stopping_seen()
-
-    def _report_loss(self) -> None:
-        if self._request.lease is not None and not is_held(self):  # a late renewal is reported too
-            self._shown_to.add(threading.get_ident())
-        super()._report_loss()
-
-    def _signal_loss(self) -> None:
-        self._lost.set()  # the candidate sets `stopping` when it ends the term
-
-    def _was_lost(self, request: LockRequest, reason: str) -> None:
-        super()._was_lost(request, reason)
-        self._on_end(reason)
-
-    def _explain_end(self) -> str:
-        if self._reason == SUSPENDED:
-            return f"{self._loss_message}. Another candidate may lead now"
-        return super()._explain_end()
 
 
 def may_work(leadership: Leadership) -> bool:

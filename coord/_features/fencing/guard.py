@@ -9,11 +9,11 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
 from coord._durations import in_seconds
-from coord._features.calls.losses import report_loss
 from coord._features.fencing.memory import MemoryStore
 from coord._features.fencing.sql import SCHEMA, SqlStore, TokenTable, check_table_name
 from coord._features.fencing.sqlite import TIMEOUT, SqliteConnectionStore, SqliteFileStore
 from coord._features.fencing.store import TokenStore, reject_stale
+from coord._features.running.reports import report_loss
 from coord._platform import forks
 from coord._platform.strings import plain
 from coord.errors import ConfigurationError

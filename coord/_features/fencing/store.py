@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import AbstractContextManager
 from typing import Any, NoReturn, Protocol
 
-from coord._features.calls.losses import report_loss
+from coord._features.running.reports import report_loss
 from coord.errors import StaleToken
 
 

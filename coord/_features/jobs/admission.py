@@ -18,9 +18,10 @@ from coord._features.jobs.records import DONE, RUNNING
 from coord._features.jobs.resumption import NewLocks, awaits_survivor
 from coord._features.jobs.rules import Period
 from coord._features.jobs.store import CoordinatorStore
-from coord._features.locks.held_work import is_inside_work
-from coord._features.locks.hold import Hold, end_of
+from coord._features.locks.hold import Hold
+from coord._features.locks.hold_state import state_of
 from coord._features.locks.lock import Lock, abandon, gate_notice
+from coord._features.running.enclosing import is_inside_work
 from coord._features.usage.arguments import FOREVER, timeout_seconds
 from coord._member.replica import Replica
 from coord._platform.logs import Log
@@ -86,7 +87,8 @@ class Admission:
         """
         self._deadline = self._store.clock() + timeout_seconds(timeout, self._caller.default_timeout)
         while holds := (yield from self._acquire_all(waits)):
-            if any(map(end_of, holds[:-1])):  # the session ended during the wait for the last lock
+            # The session may have ended during the wait for the last lock.
+            if any(state_of(hold).has_ended for hold in holds[:-1]):
                 self.abandon()
                 continue
             is_after_outage = self._store.loop.engine.own.recovered_at is not None
@@ -107,7 +109,7 @@ class Admission:
     def _acquire_all(self, waits: bool) -> Generator[Step, Any, list[Hold]]:
         # A run that calls its job for another key must not queue behind an exclusive request, which waits for that run.
         self._locks = self._new_locks(int(self._period.has_own_lock and is_inside_work()))
-        holds = [] if self.slot is None or end_of(self.slot) else [self.slot]
+        holds = [] if self.slot is None or state_of(self.slot).has_ended else [self.slot]
         for lock in self._locks[len(holds) :]:
             hold = (yield self._wait_for(lock)) if waits else (yield from self._try(lock))
             if hold is None:

@@ -18,7 +18,8 @@ from coord._features.jobs.plan import SchedulePlan, StoredTimetable, Superseded
 from coord._features.jobs.records import DONE, GIVEN_UP, RAN, RESTING
 from coord._features.jobs.rules import Update, answer_trigger
 from coord._features.jobs.store import CoordinatorStore
-from coord._features.locks.hold import Hold, withdraw_or_release
+from coord._features.locks.hold import Hold
+from coord._features.locks.hold_state import state_of
 from coord._features.locks.lock import gate_notice, has_outage
 from coord._features.work import WorkCall
 from coord._platform.logs import Log
@@ -155,7 +156,7 @@ class ScheduleCheck:
         if not self._ended.acquire(blocking=False):
             return False
         if self.slot is not None:
-            withdraw_or_release(self.slot)
+            state_of(self.slot).withdraw_or_release()
         self._cleanup.close()
         self._timer.on_end(self._schedule.name, finding)
         return True

@@ -16,17 +16,18 @@ from functools import partial
 
 from coord._client.view import without_retry_advice
 from coord._features.calls.caller import Caller, CallerVar, Jobs
-from coord._features.calls.losses import call_for, report_loss
 from coord._features.calls.transferred import warn_if_cut_short
 from coord._features.jobs import rules
 from coord._features.jobs.admission import Admission
 from coord._features.jobs.key_history import KeyHistory
 from coord._features.jobs.recorder import NO_RETRY, RunRecorder, record_cancellation
 from coord._features.jobs.records import BUSY, DONE, FAILED, GIVEN_UP, RAN, RUNNING
-from coord._features.jobs.resumption import HoldState, NewLocks, RunHolds, awaits_survivor
+from coord._features.jobs.resumption import NewLocks, RunHolds, RunState, awaits_survivor
 from coord._features.jobs.stacks import describe, stack_of, traceback_of
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.jobs.threads import start_thread
+from coord._features.running.enclosing import call_for
+from coord._features.running.reports import report_loss
 from coord._platform.logs import Log
 from coord._platform.mutexes import new_lock
 from coord._platform.strings import shortened
@@ -439,7 +440,7 @@ class JobInvocation:
                 state = holds.state
                 if holds.is_recorded:
                     return
-                if state is HoldState.ENDED or (state is HoldState.REGAINING and store.clock() >= deadline):
+                if state is RunState.ENDED or (state is RunState.REGAINING and store.clock() >= deadline):
                     raise
             holds.pause()
 

@@ -25,9 +25,7 @@ from typing import TYPE_CHECKING, Any, Protocol, overload
 from coord._consensus.machine.values import encode_value
 from coord._durations import in_seconds
 from coord._features.callables import Decorated, Name
-from coord._features.calls import lost_terms
 from coord._features.calls.caller import Caller, CallerVar
-from coord._features.calls.losses import report_skip
 from coord._features.jobs.controls import JobControls
 from coord._features.jobs.invocation import JobInvocation, count, declare
 from coord._features.jobs.key_history import KeyHistory
@@ -50,8 +48,10 @@ from coord._features.jobs.records import (
 )
 from coord._features.jobs.rules import Period
 from coord._features.jobs.store import CoordinatorStore
-from coord._features.locks.held_work import working_under
+from coord._features.locks.hold_state import state_of
 from coord._features.locks.lock import Lock, check_delay, labelled, publishing
+from coord._features.running.enclosing import full_timeouts, working_under
+from coord._features.running.reports import report_skip
 from coord._features.signatures import JobParameters, JobResult, P, T
 from coord._features.usage.arguments import NAME_BYTES_MAX, check_name, check_number, timeout_seconds
 from coord._features.usage.reserved_names import warn_if_reserved
@@ -441,11 +441,11 @@ def execute(
         run.enter(threading.get_ident())
         hold = run.holds.first
         # The run has its own hold, and must be recorded even if its caller no longer leads.
-        with lost_terms.full_timeouts():
+        with full_timeouts():
             try:
                 result = None
                 if allowed() and run.begin():
-                    with working_under(hold, job=run.holds):
+                    with working_under(state_of(hold), job=run.holds):
                         run.holds.check()  # `begin` has waited for the group
                         result = call(hold)
             except BaseException as error:

@@ -1,7 +1,7 @@
 """Keeps the locks of a run, and acquires them again if an outage ends the session of a worker that survives.
 
 The attempt still counts if its record is unchanged once the locks are held again, because no other worker has then
-started that period. `coord._features.calls.losses` decides whether the attempt may have skipped work instead.
+started that period. `RunLosses` decides whether the attempt may have skipped work instead.
 """
 
 from __future__ import annotations
@@ -17,24 +17,14 @@ from coord._client.lease import LAPSED, REVOKED
 from coord._client.lock_request import GRANTED, LockRequest
 from coord._consensus.machine.commands import PRIORITY_MAX
 from coord._features.calls.caller import Caller, CallerVar
-from coord._features.calls.losses import RunLosses
 from coord._features.jobs import rules
 from coord._features.jobs.records import SURVIVOR_TTLS
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.jobs.threads import start_thread
-from coord._features.locks.hold import (
-    Hold,
-    end_of,
-    is_lost,
-    lapse,
-    lease_of,
-    lose_stopped,
-    must_stop,
-    report_to,
-    request_of,
-    withdraw_or_release,
-)
+from coord._features.locks.hold import Hold
+from coord._features.locks.hold_state import HoldState, request_of, state_of
 from coord._features.locks.lock import Lock, new_request
+from coord._features.running.shown import RunLosses
 from coord._platform.logs import Log
 from coord._records.job_keys import ended_paths
 from coord._records.job_record import DONE, RunRecord
@@ -52,7 +42,7 @@ _PAUSE_SECONDS = 1.0
 _FORFEITED: CallerVar[deque[RunRecord]] = CallerVar(lambda: deque(maxlen=100), per_run=True)
 
 
-class HoldState(Enum):
+class RunState(Enum):
     #: The run's fenced commits use its latest holds.
     HOLDING = auto()
     #: The locks were lost, and have been requested again.
@@ -86,7 +76,7 @@ class RunHolds:
         self._forfeited = _FORFEITED.get(caller)
         jobs = caller.jobs
         self.losses = RunLosses(
-            store.loop, lease_of(self.first), lambda: jobs.stopping, takes_hold=not period.is_resumable
+            store.loop, state_of(self.first).lease, lambda: jobs.stopping, takes_hold=not period.is_resumable
         )
         self._is_cancellable = False
         self._record = RunRecord({})
@@ -94,17 +84,21 @@ class RunHolds:
         self._changed = store.loop.event()
 
     @property
-    def state(self) -> HoldState:
+    def state(self) -> RunState:
         latest = self._latest
         # A hold also ends without `_on_lost` if the function releases it, or if it is lost before `watch`.
-        if self._has_ended or (any(map(end_of, latest)) and latest is self._latest):
-            return HoldState.ENDED
-        return HoldState.HOLDING if latest is self._store.holds else HoldState.REGAINING
+        if self._has_ended or (any(state_of(hold).has_ended for hold in latest) and latest is self._latest):
+            return RunState.ENDED
+        return RunState.HOLDING if latest is self._store.holds else RunState.REGAINING
 
     @property
     def hold(self) -> Hold:
         """The exclusive hold under which the run last started or resumed."""
         return self._store.holds[-1]
+
+    @property
+    def current(self) -> HoldState:
+        return state_of(self.hold)
 
     @property
     def may_resume(self) -> bool:
@@ -114,7 +108,7 @@ class RunHolds:
         """Start to handle losses. The attempt has stored `record`. `on_revoked` is called on a thread of its own."""
         self._record = record
         self._on_revoked = on_revoked
-        report_to(self.first, self.losses)
+        state_of(self.first).losses.run = self.losses
         self._watch_latest()
 
     @contextmanager
@@ -125,11 +119,11 @@ class RunHolds:
             yield
         finally:
             self._is_cancellable = False
-            if is_lost(self.first):
+            if state_of(self.first).lost.is_set:
                 self.losses.report()
-            if must_stop(self.first) and self.losses.may_be_unfinished(self._store.clock()):
+            if state_of(self.first).must_stop and self.losses.may_be_unfinished(self._store.clock()):
                 self._forfeit()
-                lose_stopped(self.first)
+                state_of(self.first).lose_if_overdue()
 
     def check(self) -> None:
         """Raise LockLost unless the attempt may record its result now."""
@@ -149,9 +143,9 @@ class RunHolds:
     def reject_unfinished(self) -> NoReturn:
         """End the attempt without a result, and raise LockLost."""
         self._forfeit()
-        if end_of(self.first):
+        if state_of(self.first).has_ended:
             self.first.check()  # its error has the reason
-        lose_stopped(self.first)
+        state_of(self.first).lose_if_overdue()
         raise LockLost(
             f"The run of job {shown_job(self._period.name)} for {self._period.label} does not count. Its "
             "function saw a lost lock, leadership or session during an outage, a pause or a shutdown, so it may have "
@@ -173,11 +167,11 @@ class RunHolds:
         """Release the locks in the background. Idempotent."""
         self._forfeit()
         for hold in reversed(self._latest):
-            withdraw_or_release(hold)
+            state_of(hold).withdraw_or_release()
 
     def release(self) -> None:
         """Release the locks, and block until the group has confirmed that."""
-        if self.state is not HoldState.HOLDING:
+        if self.state is not RunState.HOLDING:
             self.release_in_background()
             return
         self._has_ended = True
@@ -193,7 +187,7 @@ class RunHolds:
 
     def resume(self) -> None:
         """Try once to leave the state REGAINING. Blocks until the group responds, and may run on two threads."""
-        if self.state is not HoldState.REGAINING:
+        if self.state is not RunState.REGAINING:
             return
         try:
             with suppress(Conflict, LockLost, OutcomeUnknown, QueueFull, Unavailable):
@@ -219,7 +213,7 @@ class RunHolds:
         elif is_granted:
             # Listings count a record as running only if it is newer than the grant.
             store.commit(rules.resume(period, store.read, stored, revision), fenced=True)
-            if holds is self._latest and self.state is HoldState.REGAINING:
+            if holds is self._latest and self.state is RunState.REGAINING:
                 self._store.holds = holds
                 if self.has_raised:
                     return
@@ -233,7 +227,7 @@ class RunHolds:
                 )
 
     def _refuse(self, reason: str) -> None:
-        if self.state is HoldState.REGAINING:
+        if self.state is RunState.REGAINING:
             self.release_in_background()
             if not self.is_recorded:
                 period = self._period
@@ -256,7 +250,7 @@ class RunHolds:
 
     def _on_lost(self, hold: Hold, request: LockRequest, reason: str) -> None:
         if self._has_ended or hold not in self._latest:
-            lapse(hold, reason)
+            state_of(hold).lose(reason)
             return
         # The state must change first, because other threads read it as soon as they see the loss.
         self.is_revoked = reason == REVOKED
@@ -270,7 +264,7 @@ class RunHolds:
         _mark_lost(lost, reason)
         for other in lost:
             if other is not hold:
-                withdraw_or_release(other)
+                state_of(other).withdraw_or_release()
         if self.is_revoked:
             start_thread(self._store.loop, f"job-cancel {self._period.name}", self._on_revoked)
         elif self._latest is not lost:
@@ -283,7 +277,7 @@ class RunHolds:
         now = loop.clock()
         # A process that fails its health check is meant to lose its jobs.
         is_healthy = now < loop.engine.own.beat_by
-        return reason in ("expired", LAPSED) and lease_of(hold).was_interrupted(now) and is_healthy
+        return reason in ("expired", LAPSED) and state_of(hold).lease.was_interrupted(now) and is_healthy
 
     def _request_next(self) -> None:
         loop = self._store.loop
@@ -308,7 +302,7 @@ class RunHolds:
 
     def _keep_resuming(self, holds: list[Hold]) -> None:
         self.resume()
-        while holds is self._latest and self.state is HoldState.REGAINING:
+        while holds is self._latest and self.state is RunState.REGAINING:
             self.pause()
             self.resume()
         self._changed.set()
@@ -317,7 +311,7 @@ class RunHolds:
 def _mark_lost(holds: list[Hold], reason: str) -> None:
     for hold in holds:
         if request_of(hold).notified:
-            lapse(hold, reason)
+            state_of(hold).lose(reason)
 
 
 def awaits_survivor(caller: Caller, store: CoordinatorStore, period: rules.Period) -> bool:

@@ -7,13 +7,13 @@ does (see `coord._platform.scopes`). No mutex guards the registry, because final
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
 from dataclasses import dataclass, field
 from types import FrameType
 from typing import Any
 from weakref import WeakValueDictionary
 
 from coord._features.calls.caller import caller_of
+from coord._features.locks.hold_state import Phase, state_of
 from coord._platform.scopes import Scope
 
 
@@ -26,8 +26,6 @@ class LockBlock:
     #: The coordinator's `Caller`, and the name of the lock.
     lock: tuple[object, str]
     scope: Scope
-    #: Releases a hold in the background.
-    withdraw_or_release: Callable[[Any], None]
     #: The `Hold`; None while the block waits for the lock.
     hold: Any = None
     pid: int = field(default_factory=os.getpid)
@@ -36,7 +34,7 @@ class LockBlock:
         """Unregister the block, and release its hold in the background. Idempotent."""
         remove(self)
         if self.hold is not None:
-            self.withdraw_or_release(self.hold)
+            state_of(self.hold).withdraw_or_release()
 
 
 #: The open blocks in ordered sets, oldest first, by a hash of their lock. A set for each lock would have to be deleted
@@ -56,13 +54,13 @@ def _bucket(lock: tuple[object, str]) -> dict[LockBlock, None]:
     return _open.setdefault(hash(lock) % _BUCKETS, {})
 
 
-def add(block: LockBlock, is_released: Callable[[Any], bool]) -> None:
-    """Register a block. `is_released` is a function that returns whether the application has released a lock."""
+def add(block: LockBlock) -> None:
+    """Register a block."""
     global _unreleased
     if block.scope.exit_stack is not None:
         # After `ExitStack.pop_all()` and `release()`, the `__exit__` of a block may never come.
         if len(_stacked) > _RELEASED_MAX + 2 * _unreleased:
-            released = [old for old in _stacked.copy() if is_released(old.hold)]
+            released = [old for old in _stacked.copy() if old.hold and state_of(old.hold).phase is Phase.RELEASED]
             _unreleased = len(_stacked) - len(released)
             for old in released[:-_RELEASED_MAX]:
                 remove(old)

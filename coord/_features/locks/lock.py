@@ -26,28 +26,17 @@ from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.wire.owner_names import shown
 from coord._durations import in_seconds
 from coord._features.callables import Decorated, Name
-from coord._features.calls import lost_terms
 from coord._features.calls.caller import Caller, CallerVar, HasCaller, caller_of
 from coord._features.calls.inline_caller import send_acquire
-from coord._features.calls.losses import report_loss, report_skip
 from coord._features.calls.recall import facts_in_use
 from coord._features.calls.steps import W, WaitStep, run
 from coord._features.locks import blocks, closing
-from coord._features.locks.held_work import guarded
-from coord._features.locks.hold import (
-    GIVEN_UP,
-    check_granted,
-    covered_block,
-    end_of,
-    is_held,
-    is_released,
-    lease_of,
-    leave,
-    report_if_lost,
-    request_of,
-    withdraw_or_release,
-)
 from coord._features.locks.hold import Hold as Hold
+from coord._features.locks.hold import check_granted, leave
+from coord._features.locks.hold_state import Phase, request_of, state_of
+from coord._features.locks.lost_waits import guarded
+from coord._features.running import lost_terms
+from coord._features.running.reports import report_loss, report_skip
 from coord._features.signatures import Decorator
 from coord._features.usage import guesses, misuse
 from coord._features.usage.arguments import FOREVER, check_name, check_number, check_ttl, timeout_seconds
@@ -271,13 +260,13 @@ class Lock:
 
     def __enter__(self) -> Hold:
         caller = calling_frame()
-        block = blocks.LockBlock(self, self._key, Scope(caller), withdraw_or_release)
+        block = blocks.LockBlock(self, self._key, Scope(caller))
         attach(self, caller, block)
         acquisition = Acquisition(self, True, self.timeout, None, in_block=True)
         try:
             if blocks.may_have_any(self._key):
                 self._check_not_reentered()
-            blocks.add(block, is_released)
+            blocks.add(block)
             hold = self._acquire(acquisition)
             if hold is None:
                 raise timed_out(self)
@@ -300,7 +289,7 @@ class Lock:
             block = block or self._ending(caller)
             if block is not None:
                 try:
-                    was_covered = covered_block(block.hold)
+                    was_covered = state_of(block.hold).end_block()
                     blocks.remove(block)
                     leave(block.hold, error, was_covered)
                 except BaseException:
@@ -324,7 +313,7 @@ class Lock:
 
     def __repr__(self) -> str:
         hold = self._current_hold()
-        return f"<coord.Lock {self.name!r}, {'held' if hold is not None and is_held(hold) else 'not held'}>"
+        return f"<coord.Lock {self.name!r}, {'held' if hold is not None and state_of(hold).is_held() else 'not held'}>"
 
     # -- internal
 
@@ -355,7 +344,7 @@ class Lock:
 
     def _is_acquired(self) -> bool:
         """Return whether this handle has a hold from `acquire`."""
-        return self._user is not None and self._hold is not None and not end_of(self._hold)
+        return self._user is not None and self._hold is not None and not state_of(self._hold).has_ended
 
     def _ending(self, caller: FrameType) -> blocks.LockBlock | None:
         return blocks.ending(blocks.of_handle(self, self._key), caller, self._is_acquired())
@@ -398,7 +387,7 @@ class Lock:
         """Store `hold` as this handle's latest `Hold` and return True, or return False if the handle is busy."""
         with self._mutex:
             other = self._hold
-            if other is not None and other is not hold and not end_of(other):
+            if other is not None and other is not hold and not state_of(other).has_ended:
                 return False
             self._hold, self._user = hold, user
             return True
@@ -406,7 +395,7 @@ class Lock:
     def _active_blocks(self) -> list[blocks.LockBlock]:
         """Return the `with` blocks, across all handles, that are holding or waiting for this lock."""
         found = blocks.of_lock(self._key)
-        return [block for block in found if block.hold is None or not end_of(block.hold)]
+        return [block for block in found if block.hold is None or not state_of(block.hold).has_ended]
 
     def _check_not_reentered(self) -> None:
         """Raise AlreadyHeld if the caller is inside a `with` block on this handle.
@@ -437,13 +426,13 @@ class Lock:
     def _is_nested(self) -> bool:
         """Return whether the lock is held by a block that cannot exit while this thread waits."""
         return any(block.hold and block.scope.needs_this_thread() for block in self._active_blocks()) or any(
-            not end_of(hold) for hold in blocks.held_on_this_event_loop(self._key)
+            not state_of(hold).has_ended for hold in blocks.held_on_this_event_loop(self._key)
         )
 
     def _check_event_loop(self) -> None:
         """Raise AlreadyHeld if waiting would deadlock, because tasks on this thread's event loop hold all permits."""
-        holds = blocks.held_on_this_event_loop(self._key)
-        if holds and sum(not end_of(hold) and not (self.shared and hold.shared) for hold in holds) >= self.permits:
+        holds = [hold for hold in blocks.held_on_this_event_loop(self._key) if not state_of(hold).has_ended]
+        if sum(not (self.shared and hold.shared) for hold in holds) >= self.permits:
             raise AlreadyHeld(
                 f"A task on this thread's event loop holds lock {self.name!r}, and cannot release it while this call "
                 "blocks the loop. Use coord.aio, or make the call on another thread."
@@ -515,10 +504,10 @@ class Acquisition:
             if not self._is_granted(loop, request, is_answered):
                 self.cancel()
                 return
-            if is_held(hold):
+            if state_of(hold).is_held():
                 break
             is_in_time = yield from _await_lease(loop, hold, deadline)
-            if is_held(hold):
+            if state_of(hold).is_held():
                 break
             self.cancel()
             if not is_in_time:
@@ -594,7 +583,7 @@ class Acquisition:
         """Withdraw the request, or release the lock if it was granted. Idempotent."""
         hold = self.hold
         if hold is not None:
-            withdraw_or_release(hold)
+            state_of(hold).withdraw_or_release()
             self.hold = None
 
 
@@ -616,7 +605,7 @@ def _await_lease(loop: Loop, hold: Hold, deadline: float) -> Generator[Any, Any,
 
     The lease can be invalid because this process was paused after the grant.
     """
-    lease = lease_of(hold)
+    lease = state_of(hold).lease
 
     def is_decided() -> bool | None:
         return bool(lease.ended or lease.is_valid(loop.clock())) or None
@@ -721,7 +710,7 @@ def hold_to_release(lock: Lock) -> Hold:
     """Return the hold that `Lock.release` ends, or raise NotHeld. Blocks only to start a deferred coordinator."""
     lock._caller.running_loop()
     hold = lock._current_hold()
-    if hold is None or not request_of(hold).notified or end_of(hold) == GIVEN_UP:
+    if hold is None or not request_of(hold).notified or state_of(hold).phase is Phase.GIVEN_UP:
         raise NotHeld(f"lock {lock.name!r} cannot be released: this handle does not hold it")
     return hold
 
@@ -744,7 +733,7 @@ def abandon(lock: Lock) -> None:
     raise before the result of `acquire` is stored, or before the release starts.
     """
     if lock._hold is not None:
-        withdraw_or_release(lock._hold)
+        state_of(lock._hold).withdraw_or_release()
 
 
 def timed_out(lock: Lock, function: str = "") -> LockTimeout:
@@ -817,7 +806,7 @@ def default_delay(options: Options, ttl: float | None) -> float:
 
 def _describe(facts: LockFacts, lock: Lock, pins: Sequence[tuple[str, int, bool]] = ()) -> LockInfo:
     if lock._hold is not None:
-        report_if_lost(lock._hold)
+        report_loss(state_of(lock._hold).lost_at)
     now, permits = facts.time, facts.permits
     holders = tuple(
         Holder(shown(hold.owner), hold.session, hold.shared, hold.slot, hold.token, _seconds(now - hold.granted_at))

@@ -12,10 +12,10 @@ from weakref import WeakSet
 
 from coord._consensus.machine import commands
 from coord._consensus.machine.values import decode_value, encode_value
-from coord._features.calls import lost_terms
 from coord._features.calls.caller import Caller, CallerVar, HasCaller, caller_of
 from coord._features.config.config_map import ConfigMap
 from coord._features.recipes.reconciler import Command, Reconciler, deadline_of, seconds_left
+from coord._features.running.enclosing import full_timeouts
 from coord._features.usage.arguments import NAME_BYTES_MAX, check_name
 from coord._platform.statements import InterruptSafeCondition
 from coord._platform.threads import copy_error
@@ -81,7 +81,7 @@ class Barrier:
         config, loop = self._config, self._caller.running_loop()
         deadline = deadline_of(self._caller, loop, timeout)
         # A caller without a timeout ignores the result, so an early False would let it pass the barrier.
-        with lost_terms.full_timeouts(), suppress(Unavailable):
+        with full_timeouts(), suppress(Unavailable):
             # The caller may learn of the barrier before this member does, so a plain read could miss it.
             first = config.entry(self._key, linearizable=True, timeout=max(0.0, deadline - loop.clock()))
             while first is not None:

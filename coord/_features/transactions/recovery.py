@@ -17,7 +17,8 @@ from coord._consensus.machine import commands
 from coord._consensus.machine.transaction_table import ABORTED, COMMITTED, FORGOTTEN, IN_DOUBT, INTENT
 from coord._consensus.security.permissions import TRANSACTIONS
 from coord._features.calls.caller import Caller
-from coord._features.locks.hold import Hold, withdraw_or_release
+from coord._features.locks.hold import Hold
+from coord._features.locks.hold_state import state_of
 from coord._features.locks.lock import Lock
 from coord._features.transactions.participants.base import FORMAT_ID, MARKABLE, MarkableParticipant, Participant, Xid
 from coord._features.transactions.records import TransactionRecords, TransactionStatus
@@ -186,7 +187,7 @@ class RecoveryRunner:
 
     def _release_lock(self) -> None:
         if self._hold is not None:
-            withdraw_or_release(self._hold)
+            state_of(self._hold).withdraw_or_release()
         self._hold = None
 
     def _sweep(self, branch: Branch) -> None:

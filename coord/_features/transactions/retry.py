@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
-from coord._features.calls import lost_terms
 from coord._features.calls.caller import Caller
+from coord._features.running import lost_terms
 from coord._features.transactions.participants.driver_errors import is_transient
 from coord._features.transactions.transaction import DistributedTransaction, may_have_committed, refusal_of
 from coord._features.usage.arguments import check_number

@@ -10,9 +10,9 @@ from types import TracebackType
 from typing import Any, TypeVar
 
 from coord._consensus.machine.commands import BRANCHES_MAX
-from coord._features.calls import lost_terms
 from coord._features.calls.caller import Caller
 from coord._features.config.config_map import ConfigMap, Transaction, changes_of
+from coord._features.running.enclosing import full_timeouts
 from coord._features.transactions.commit import Commit
 from coord._features.transactions.participants.adapt import Mode, adapt
 from coord._features.transactions.participants.base import MARKABLE
@@ -110,7 +110,7 @@ class DistributedTransaction(Transaction):
             return self._commit_map()
         self._check_process()
         changes = changes_of(self)
-        with lost_terms.full_timeouts():  # an early timeout would leave the branches in doubt, and their rows locked
+        with full_timeouts():  # an early timeout would leave the branches in doubt, and their rows locked
             self._if_dropped.detach()
             self._commit.run(*changes)
         self.revision = self._commit.revision or None

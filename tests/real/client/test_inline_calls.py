@@ -18,7 +18,7 @@ from coord._consensus.machine import commands, lock_table
 from coord._consensus.machine.commands import WINDOW
 from coord._consensus.wire.client_messages import LockUpdate
 from coord._features.calls import inline_caller
-from coord._features.locks.hold import withdraw_or_release
+from coord._features.locks.hold_state import state_of
 from coord._platform import gil
 from coord.transports import inline_connection
 from real.client.inline import assert_nothing_is_left, blocked_loop, engine, inline_client
@@ -282,7 +282,7 @@ def test_an_inline_acquire_does_not_overtake_a_background_release(locker):
     for _ in range(50):
         hold = locker.lock("l").acquire(blocking=False)
         assert hold is not None
-        withdraw_or_release(hold)
+        state_of(hold).withdraw_or_release()
 
 
 @pytest.mark.parametrize(

@@ -13,10 +13,11 @@ from urllib.parse import urlsplit
 import pytest
 
 import coord
-from coord._features.calls import lost_terms
 from coord._features.calls.caller import caller_of
 from coord._features.calls.revocation import revoke
-from coord._features.locks.hold import is_lost, lapse, request_of
+from coord._features.locks.hold_state import request_of, state_of
+from coord._features.running import lost_terms
+from coord._features.running.enclosing import full_timeouts
 from real.conformance.deployment import deployment_for, loop_of
 from real.conformance.entry_points import ENTRY_POINTS
 from support.node_group import STEADY
@@ -85,9 +86,9 @@ def stall(here, seconds=10 * GRACE):
 def lose(leadership):
     """End the term without showing that to the calling thread."""
     request = request_of(leadership)
-    with lost_terms.full_timeouts():
+    with full_timeouts():
         assert revoke(caller_of(leadership), request.name, request.session, request.token)
-    until(lambda: is_lost(leadership))
+    until(lambda: state_of(leadership).lost.is_set)
 
 
 def as_leader(here, work):
@@ -100,7 +101,7 @@ def test_calls_end_during_a_partition(remote):
     def work(leadership):
         hold = here.lock("held").acquire()
         is_up.clear()
-        threading.Timer(3 * GRACE, lapse, (leadership, "suspended")).start()
+        threading.Timer(3 * GRACE, state_of(leadership).lose, ("suspended",)).start()
         with pytest.raises(TimeoutError, match="has lost its leadership"):
             here.config.put("key", 1)
         with pytest.raises(coord.Unavailable, match="has lost its leadership"):

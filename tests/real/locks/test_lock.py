@@ -72,7 +72,7 @@ def test_a_loss_that_is_reported_after_the_release_is_ignored(alone: coord.Node)
     assert hold is not None
     hold.on_lost(reasons.append)
     hold.release()
-    hold._was_lost(hold._request, "expired")
+    hold._state.lose("expired")
     assert not hold.lost.is_set()
     with pytest.raises(coord.NotHeld, match="already released"):
         hold.release()

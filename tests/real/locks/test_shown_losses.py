@@ -14,11 +14,11 @@ from unittest import mock
 import pytest
 
 import coord
-from coord._features.calls import lost_terms
 from coord._features.calls.caller import caller_of
 from coord._features.calls.revocation import revoke
-from coord._features.locks.hold import is_lost, request_of
+from coord._features.locks.hold_state import request_of, state_of
 from coord._features.recipes.shards import planner
+from coord._features.running import lost_terms
 from real.conformance.deployment import loop_of
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
@@ -42,7 +42,7 @@ class Scene:
         """Revoke the hold, and wait until the member's thread has signalled that."""
         request = request_of(hold)
         assert on_another_thread(revoke, caller_of(hold), request.name, request.session, request.token)
-        until(lambda: is_lost(hold) and on_another_thread(loop_of(self.here).call, lambda: True, MAX_WAIT))
+        until(lambda: state_of(hold).lost.is_set and on_another_thread(loop_of(self.here).call, lambda: True, MAX_WAIT))
 
     def lose_the_rest(self):
         self.lose(self.other)
@@ -151,7 +151,7 @@ def as_block(scene):
         with scene.here.lock("lock") as hold:
             scene.lose_the_rest()
             pool.submit(scene.here.stop)
-            until(lambda: is_lost(hold) and caller_of(hold).loop.closing.is_set())
+            until(lambda: state_of(hold).lost.is_set and caller_of(hold).loop.closing.is_set())
             scene.show(hold, lambda: None)
 
     with ThreadPoolExecutor(1) as pool:

@@ -9,7 +9,7 @@ from coord._client.lock_requests import LockRequests
 from coord._consensus.machine.state_machine import Machine
 from coord._features.calls.caller import caller_of
 from coord._features.calls.revocation import revoke
-from coord._features.locks.hold import request_of
+from coord._features.locks.hold_state import request_of
 from coord.testing import Group
 
 pytestmark = pytest.mark.quick

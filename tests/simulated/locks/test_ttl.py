@@ -16,7 +16,7 @@ from coord._consensus.machine.config_store import ConfigStore
 from coord._consensus.machine.hold_ttls import HoldTtls
 from coord._consensus.machine.lock_table import LockTable
 from coord._consensus.raft import leader
-from coord._features.locks import hold as hold_module
+from coord._features.locks.hold_state import HoldState
 from coord.testing import Group
 from support.rewrite import Edit, rewritten
 from support.slow import seed_parameters
@@ -152,7 +152,7 @@ MUTANTS = {
         "if own.answered(own.send(own.ttl, now), True) or",
     ),
     "clocks run alike": (overlaps, HoldLease, "_next", " * (1 - 2 * self._drift) - min(0.25, ttl / 40)", ""),
-    "held() waits for the timer": (overlaps, hold_module, "is_held", "now < request.until", "True"),
+    "held() waits for the timer": (overlaps, HoldState, "is_held", "now < request.until", "True"),
     "the group ignores renewals": (overlaps, HoldTtls, "renew", "<= sequence", "== sequence"),
     "a key's renewal only shortens": (early_ends, key_commands, "renew", "TIME_MAX", "row[5]"),
     "a new leader counts from long ago": (

@@ -17,7 +17,7 @@ from coord._consensus.machine import transaction_commands
 from coord._consensus.machine.state_snapshot import read_state
 from coord._consensus.wire import version
 from coord._features.calls.caller import caller_of
-from coord._features.locks.hold import withdraw_or_release
+from coord._features.locks.hold_state import state_of
 from coord._features.transactions.ledger import LEDGERS
 from coord.testing import Group
 from support.actors import Scheduler
@@ -175,12 +175,13 @@ class CommitSimulation:
         if hold := node.lock("job", fenced=True).acquire(timeout=1.0):
             if len(self.jobs) == 1:  # another thread releases it meanwhile
                 self.scheduler.spawn(
-                    node, lambda: (self.scheduler.sleep(self.rng.uniform(0, 0.05)), withdraw_or_release(hold))
+                    node,
+                    lambda: (self.scheduler.sleep(self.rng.uniform(0, 0.05)), state_of(hold).withdraw_or_release()),
                 )
             try:
                 self.transact(node, hold)
             finally:
-                withdraw_or_release(hold)
+                state_of(hold).withdraw_or_release()
 
     def transact(self, node, hold=None):
         rng = self.rng

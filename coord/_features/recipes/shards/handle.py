@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar
 from coord._consensus.machine.commands import KEY_BYTES_MAX
 from coord._consensus.wire.owner_names import shown
 from coord._features.calls.caller import Caller, CallerVar, HasCaller, caller_of
-from coord._features.calls.losses import report_loss
 from coord._features.elections.stuck import check_stopping, warn_if_abort_is_late
 from coord._features.locks.lock import check_delay
 from coord._features.recipes.reconciler import seconds_left
 from coord._features.recipes.shards.ownership import Shard, ShardSettings
 from coord._features.recipes.shards.worker import Worker
+from coord._features.running.reports import report_loss
 from coord._features.usage import misuse
 from coord._features.usage.arguments import check_name, check_number
 from coord._platform.callbacks import check_sync

@@ -18,9 +18,10 @@ from coord._features.elections.hooks import HookCall
 from coord._features.elections.leadership import Leadership, may_work
 from coord._features.elections.stuck import OnStuck, StuckWork
 from coord._features.elections.term import State, Term
-from coord._features.locks.held_work import NotStarted, working_under
-from coord._features.locks.hold import request_of
+from coord._features.locks.hold_state import request_of, state_of
 from coord._features.locks.lock import lock_delay
+from coord._features.running.enclosing import working_under
+from coord._features.work import NotStarted
 from coord._features.work_failures import record_failure
 from coord._platform.logs import Log
 from coord._platform.threads import THREAD_LIMIT_REMEDY
@@ -170,7 +171,7 @@ class ItemCandidate(Owner):
         call = HookCall(self._caller, self._work, term, endings.SHARD, partial(may_work, shard), report)
         try:
             with suppress(NotStarted):
-                with working_under(shard):
+                with working_under(state_of(shard)):
                     error = call.run(self._worker.function, "on_assigned")
                 ran = loop.clock() - started
                 delay = _delay_after(ran, delay)

@@ -1,0 +1,75 @@
+"""Decides what a loss means for each kind of work, once coord has shown it to the application.
+
+coord cannot tell whether code has finished or has given up. It knows only whether the code could have known of a loss.
+tests/real/locks/test_shown_losses.py has the same rules as a table of calls.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import Enum, auto
+
+
+class Sign(Enum):
+    """A way in which the application may have learned of a loss."""
+
+    # The run of a job collects these signs, from all calls in its context.
+
+    #: A call has shown that any lock, leadership or session is not valid, or has registered a hook for that.
+    LOSS = auto()
+    #: That happened while the coordinator was stopping, which ends leaderships and shards before it waits for runs.
+    LOSS_AT_STOP = auto()
+    #: The function has a hold, an event or a callback, through which it may learn of a loss without coord's knowledge.
+    WATCHER = auto()
+
+    # A hold collects these signs, from all threads.
+
+    #: A call has shown that the hold has ended, or that the coordinator is stopping.
+    END = auto()
+    #: The thread that runs the function was shown that its work must stop. coord's own threads check for that too.
+    END_ON_OWN_THREAD = auto()
+    #: The application has found `stopping` set.
+    STOPPING = auto()
+    #: An `on_lost` callback was dispatched. It can pass the loss on to any thread.
+    CALLBACK = auto()
+    #: The application has assigned its own event to `lost` or `stopping`, and coord cannot observe that event.
+    ASSIGNED_EVENT = auto()
+
+
+Signs = frozenset[Sign]
+
+
+@dataclass(frozen=True)
+class Kind:
+    """The rules of one kind of work. Each set has the signs after which its consequence applies."""
+
+    #: The work may have returned early, so it raises LockLost if it ends during a stop.
+    voids_result_at_stop: Signs = frozenset()
+    #: The same applies if the lease was ever invalid during the work.
+    voids_result_after_outage: Signs = frozenset()
+    #: The work does not get a new hold in place of a lost one.
+    prevents_resumption: Signs = frozenset()
+    #: An overdue hold is lost when the work ends, even if its lease has recovered.
+    loses_hold: Signs = frozenset()
+    #: The work is cleaning up, so `shortens_calls` no longer applies.
+    starts_cleanup: Signs = frozenset()
+    #: After the loss of its own hold, the work's blocked calls end early, so that it can check `stopping`.
+    shortens_calls: bool = False
+    #: After the loss of its own hold, the work cannot acquire a lock. Other work may need a lock for its cleanup.
+    rejects_locks: bool = False
+
+
+JOB = Kind(
+    voids_result_at_stop=frozenset({Sign.LOSS_AT_STOP}),
+    voids_result_after_outage=frozenset({Sign.LOSS}),
+    prevents_resumption=frozenset({Sign.LOSS, Sign.WATCHER}),
+    rejects_locks=True,
+)
+#: A leader or shard function. `coord._features.elections.endings` decides about its result, whatever it was shown.
+LEADER = Kind(starts_cleanup=frozenset({Sign.END_ON_OWN_THREAD, Sign.CALLBACK}), shortens_calls=True)
+#: The code between the acquisition and the release of a lock. A stop keeps the lock for it, but any other loss voids
+#: its result, whatever it was shown.
+BLOCK = Kind(
+    voids_result_at_stop=frozenset({Sign.END, Sign.STOPPING, Sign.CALLBACK, Sign.ASSIGNED_EVENT}),
+    loses_hold=frozenset({Sign.STOPPING}),
+)

@@ -1,0 +1,190 @@
+"""The job, leader and shard functions around the running code, in one context variable.
+
+A `with` block of a lock is not listed, because a generator can move it to another context. Its frame identifies it: see
+`coord._features.locks.blocks`.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+from collections.abc import Callable, Generator
+from contextvars import ContextVar, copy_context
+from dataclasses import dataclass
+from functools import partial
+from typing import Protocol, TypeVar
+
+from coord._client.lease import Lease
+from coord._client.loop import Loop
+from coord._features.running.consequences import JOB, LEADER, Kind
+from coord._features.running.shown import HoldLosses, RunLosses
+from coord._platform.observed_events import Flag
+from coord._platform.statements import contextmanager_with_backstop
+from coord.errors import CoordError
+
+T = TypeVar("T")
+
+
+class WorkHold(Protocol):
+    """The part of a `coord._features.locks.hold_state.HoldState` that this package reads."""
+
+    name: str
+    loop: Loop
+    losses: HoldLosses
+    lost: Flag
+    stopping: Flag
+
+    @property
+    def caller(self) -> object: ...
+
+    @property
+    def lease(self) -> Lease: ...
+
+    @property
+    def was_granted(self) -> bool: ...
+
+    @property
+    def has_ended(self) -> bool: ...
+
+    @property
+    def was_lost(self) -> bool: ...
+
+    @property
+    def must_stop(self) -> bool: ...
+
+    def is_held(self) -> bool: ...
+
+    def error(self) -> CoordError: ...
+
+
+class JobHolds(Protocol):
+    """The holds of a job's run, which may replace its hold after an outage."""
+
+    losses: RunLosses
+
+    @property
+    def current(self) -> WorkHold: ...
+
+
+@dataclass(slots=True, eq=False)
+class RunningWork:
+    """One call of a job, leader or shard function. Tasks and threads that it starts may keep a copy of its context."""
+
+    kind: Kind
+    #: The hold under which the function started, and the holds of a job. Both are None after the function has ended.
+    hold: WorkHold | None
+    job: JobHolds | None
+    #: The losses of a job's run.
+    run: RunLosses | None
+    pid: int
+    #: The function's thread, or 0 after its end. A thread that inherits the context may be running its cleanup.
+    thread: int
+    #: The id of the exception that the function's caller is handling, or of None.
+    outer_error: int
+
+    @property
+    def current_hold(self) -> WorkHold | None:
+        return self.hold if (job := self.job) is None else job.current
+
+
+class _FullTimeouts:
+    """Hides the enclosing functions from `shortening_works`."""
+
+
+@dataclass(slots=True, eq=False)
+class _ReportsTo:
+    """Hides the enclosing runs from `current_run`, which returns `run` instead."""
+
+    run: RunLosses | None
+
+
+_Entry = RunningWork | _FullTimeouts | _ReportsTo
+
+#: The entries around the running code, outermost first.
+_entries: ContextVar[tuple[_Entry, ...]] = ContextVar("coord.running", default=())
+
+
+def _add(entry: _Entry) -> None:
+    _entries.set((*_entries.get(), entry))
+
+
+def _remove(entry: _Entry) -> None:
+    # Not `reset`, which fails if the garbage collector ends a coroutine in another context.
+    _entries.set(tuple(other for other in _entries.get() if other is not entry))
+
+
+@contextmanager_with_backstop
+def working_under(hold: WorkHold, *, job: JobHolds | None = None) -> Generator[None, None, None]:
+    """Record that the block is the function of `job`, or else the function of the leadership or shard `hold`."""
+    kind = LEADER if job is None else JOB
+    run = None if job is None else job.losses
+    work = RunningWork(kind, hold, job, run, os.getpid(), threading.get_ident(), id(sys.exc_info()[1]))
+    is_cancelled = False
+    try:
+        _add(work)
+        yield
+    except BaseException:
+        is_cancelled = hold.must_stop
+        raise
+    finally:
+        _remove(work)
+        work.thread = 0
+        if not is_cancelled:  # a cancelled task leaves its call of `asyncio.to_thread` running
+            work.hold = None
+            work.job = None
+
+
+@contextmanager_with_backstop
+def full_timeouts() -> Generator[None, None, None]:
+    """Let the block's calls wait as usual, even if an enclosing function loses its term."""
+    entry = _FullTimeouts()
+    try:
+        _add(entry)
+        yield
+    finally:
+        _remove(entry)
+
+
+def call_for(run: RunLosses | None, function: Callable[[], T]) -> T:
+    """Call `function`, and send its reports to `run`. None discards them."""
+    if current_run() is run:
+        return function()
+    context = copy_context()
+    context.run(_add, _ReportsTo(run))
+    return context.run(function)
+
+
+def for_caller(function: Callable[[], T]) -> Callable[[], T]:
+    """Wrap a function that another thread will call on the caller's behalf, so that its reports reach the same run."""
+    return function if (run := current_run()) is None else partial(call_for, run, function)
+
+
+def enclosing_works() -> list[RunningWork]:
+    """Return the job, leader and shard functions that the caller is part of, outermost first."""
+    entries = _entries.get()
+    return [entry for entry in entries if isinstance(entry, RunningWork)] if entries else []
+
+
+def is_inside_work() -> bool:
+    """Return whether the caller is part of a job, leader or shard function."""
+    return bool(enclosing_works())
+
+
+def shortening_works() -> list[RunningWork]:
+    """Return the functions whose loss may shorten the caller's waits, outermost first."""
+    found: list[RunningWork] = []
+    for entry in _entries.get():
+        if isinstance(entry, _FullTimeouts):
+            found.clear()
+        elif isinstance(entry, RunningWork) and entry.kind.shortens_calls:
+            found.append(entry)
+    return found
+
+
+def current_run() -> RunLosses | None:
+    """Return the run that receives the caller's reports, which is normally that of the innermost job."""
+    for entry in reversed(_entries.get()):
+        if isinstance(entry, _ReportsTo) or (isinstance(entry, RunningWork) and entry.kind is JOB):
+            return entry.run
+    return None

@@ -1,0 +1,94 @@
+"""Records that the application is shown a loss. Each public call that can show one uses a function of this module.
+
+A report reaches the innermost run of the caller's context. A report about a hold also reaches that hold, and the run
+that it was passed to. coord's own checks read a `HoldState`, which reports nothing.
+"""
+
+from __future__ import annotations
+
+import math
+import threading
+from typing import TYPE_CHECKING
+
+from coord._client.lease import VALID
+from coord._features.running.consequences import LEADER, Sign
+from coord._features.running.enclosing import WorkHold, current_run, enclosing_works
+
+if TYPE_CHECKING:
+    from coord._client.loop import Loop
+
+
+def report_loss(moment: float = math.inf) -> None:
+    """Record that the caller is shown a loss. It is ignored if it happened at a `moment` before the run started."""
+    if (run := current_run()) is not None and run.started_before(moment):
+        run.report()
+
+
+def report_loss_hook() -> None:
+    """Record that the caller has registered a hook for losses.
+
+    The hook runs on another thread, where its call cannot be traced to the run. Registering it therefore counts as
+    being shown a loss, which matters only if the lease does become invalid.
+    """
+    report_loss()
+
+
+def report_state(state: str) -> None:
+    """Record that the caller is shown a session's state, or a result that follows from it."""
+    if state != VALID:
+        report_loss()
+
+
+def report_session_id(loop: Loop, session: int) -> None:
+    """Record that the caller is shown the id of a coordinator's session."""
+    if (run := current_run()) is not None and run.is_replaced_by(loop, session):
+        run.report()
+
+
+def report_skip(loop: Loop | None) -> None:
+    """Record that a call was skipped because it did not get its lock. That shows a loss unless the session is valid."""
+    if loop is not None and loop.running:
+        report_state(loop.engine.lease.state(loop.clock()))
+
+
+def report_watching() -> None:
+    """Record that the caller has an event or a callback for the loss of a hold, which other threads may act on."""
+    if (run := current_run()) is not None:
+        run.report_watcher()
+
+
+def report_invalid(hold: WorkHold) -> None:
+    """Record that the caller is shown that `hold` is not valid. That is not a loss if the application released it."""
+    _mark_invalid(hold)
+    if hold.lost.is_set or not hold.has_ended or hold.was_lost:
+        report_loss()
+        if (run := hold.losses.run) is not None:
+            run.report()
+
+
+def report_stopping(hold: WorkHold) -> None:
+    """Record that the caller has found the `stopping` event of `hold` set."""
+    hold.losses.threads.add(threading.get_ident())
+    if hold.stopping.is_set:  # the application may have set the event itself
+        hold.losses.signs.add(Sign.STOPPING)
+    report_invalid(hold)
+
+
+def report_stop(hold: WorkHold) -> None:
+    """Record that a call inside the block of `hold` has revealed a stop, so that the block may return early."""
+    hold.losses.signs.add(Sign.END)
+
+
+def report_leader_check(caller: object, election: str) -> None:
+    """Record that the running code has asked who leads `election`, which reveals the loss of its own term."""
+    for work in enclosing_works():
+        hold = work.hold if work.kind is LEADER else None
+        if hold is not None and hold.caller is caller and hold.name == election and not hold.is_held():
+            _mark_invalid(hold)
+
+
+def _mark_invalid(hold: WorkHold) -> None:
+    if hold.was_granted and not hold.is_held():  # a late renewal is reported too
+        hold.losses.threads.add(threading.get_ident())
+    if hold.has_ended:
+        hold.losses.signs.add(Sign.END)

@@ -1,0 +1,103 @@
+"""The signs of a loss that one hold, or one run of a job, has collected.
+
+The signs are kept in sets, to which threads and signal handlers can add without a mutex.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING
+
+from coord._client.lease import Lease
+from coord._features.running.consequences import JOB, Sign
+
+if TYPE_CHECKING:
+    from coord._client.loop import Loop
+
+#: Returns increasing numbers, which order the ends of terms and the starts of runs across coordinators.
+next_moment: Callable[[], int] = partial(next, itertools.count())
+
+
+class HoldLosses:
+    """What one hold has shown of its loss, on any thread."""
+
+    #: The run of the job that the hold was passed to.
+    run: RunLosses | None = None
+
+    def __init__(self) -> None:
+        self.signs: set[Sign] = set()
+        #: The ids of the threads that have been shown that the work under the hold must stop.
+        self.threads: set[int] = set()
+
+    def signs_for(self, thread: int) -> set[Sign]:
+        """Return the signs of a function that runs on `thread`."""
+        return self.signs | {Sign.END_ON_OWN_THREAD} if thread in self.threads else self.signs
+
+
+class RunLosses:
+    """The losses that one run was shown. It does not refer to the coordinator, as a context may outlive the run."""
+
+    def __init__(self, loop: Loop, lease: Lease, is_stopping: Callable[[], bool], *, takes_hold: bool) -> None:
+        self._is_stopping = is_stopping
+        self._lease = lease
+        self._instance = loop.engine.own.instance
+        self._started_at = loop.clock()
+        self._moment = next_moment()
+        self.has_returned = False
+        # A function that has its hold may learn of the end of its session from a rejected token.
+        self._signs = {Sign.WATCHER} if takes_hold else set()
+
+    def report(self) -> None:
+        """Record that the function was shown a loss."""
+        if not self.has_returned:
+            self._signs.add(Sign.LOSS)
+            if self._is_stopping():
+                self._signs.add(Sign.LOSS_AT_STOP)
+
+    def report_watcher(self) -> None:
+        if not self.has_returned:
+            self._signs.add(Sign.WATCHER)
+
+    def close(self) -> None:
+        """Ignore further reports, because the function has ended."""
+        self.has_returned = True
+
+    def started_before(self, moment: float) -> bool:
+        return self._moment < moment
+
+    def is_replaced_by(self, loop: Loop, session: int) -> bool:
+        """Return whether `session`, which belongs to `loop`, has replaced the session in which the run started."""
+        return self._instance == loop.engine.own.instance and session != self._lease.session
+
+    @property
+    def allows_new_hold(self) -> bool:
+        """Whether the run can still count if its hold is replaced."""
+        return not self._signs & JOB.prevents_resumption
+
+    def may_have_seen(self, moment: int) -> bool:
+        """Return whether the function was shown a loss, which may be the one that happened at `moment`."""
+        return Sign.LOSS in self._signs and self.started_before(moment)
+
+    def may_be_unfinished(self, now: float) -> bool:
+        """Return whether the function may have returned early because of a loss, so that the run must not count."""
+        was_invalid = not self._lease.is_valid(now) or self._lease.invalid_at >= self._started_at
+        if was_invalid and self._signs & JOB.voids_result_after_outage:
+            return True
+        return bool(self._signs & JOB.voids_result_at_stop)
+
+    def await_verdict(self, loop: Loop) -> None:
+        """If the function was shown a loss, block until the lease has been renewed or has run out.
+
+        A function may return at the first sign of an outage, while its lease is still valid. A success that was sent
+        then would be applied after the outage.
+        """
+        returned_at = loop.clock()
+
+        def is_decided() -> bool | None:
+            return self._lease.confirmed_at >= returned_at or self.may_be_unfinished(loop.clock()) or None
+
+        if self._signs & JOB.voids_result_after_outage and not is_decided():
+            loop.post(loop.engine.own.renew_now)
+            loop.when(is_decided, returned_at + loop.engine.options.lease)

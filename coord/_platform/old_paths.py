@@ -12,15 +12,22 @@ from importlib.machinery import ModuleSpec
 from importlib.util import find_spec
 from types import ModuleType
 
+#: The subpackages of `coord.cli`, and their modules that were directly in it in 0.2.0 or are named in a manual.
+_CLI = {
+    "cluster": "group keygen member node settings status",
+    "connection": "in_process selection standby stopped",
+    "data": "config register txn",
+    "diagnostics": "bench checks dns_check doctor hash load measure monitoring wal",
+    "jobs": "once once_connection once_ls shards",
+    "locks": "child init lock run session supervisor",
+    "recovery": "move move_target recover snapshot",
+}
 #: New paths by old path, both relative to `coord`. An entry also covers its submodules, and the longest match wins.
 MOVED = {
     # 0.8.0: the modules that its pickles name
     "_features.guesses": "_features.usage.guesses",
-    # 0.2.0 to 0.8.0: the command's modules that a manual names
-    "cli.in_process": "cli.connection.in_process",
-    "cli.selection": "cli.connection.selection",
-    "cli.standby": "cli.connection.standby",
-    "cli.stopped": "cli.connection.stopped",
+    # 0.2.0 to 0.8.0
+    **{f"cli.{name}": f"cli.{package}.{name}" for package, names in _CLI.items() for name in names.split()},
     # 0.2.0
     "api": "_features",
     "api.blocks": "_features.locks.blocks",

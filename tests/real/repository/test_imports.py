@@ -189,14 +189,9 @@ for path in sys.argv[1:]:
 modules = {module for name, module in sys.modules.items() if name.startswith("coord.")}
 assert len({module.__file__ for module in modules}) == len(modules), "a module was loaded twice"
 """
-#: The command's modules that moved into subpackages without an alias, because no manual or pickle names them.
-MOVED_WITHOUT_ALIAS = """
-bench checks child config dns_check doctor group hash init keygen load lock measure member monitoring move move_target
-node once once_connection once_ls recover register run session settings shards snapshot status supervisor txn wal
-"""
 
 
-def test_the_modules_of_0_2_0_can_be_imported():
+def test_every_module_of_0_2_0_can_be_imported():
     listing = ["git", "ls-tree", "-r", "--name-only", "ede198c5", "coord", "transports", "metrics"]
     files = subprocess.run(listing, cwd=ROOT, capture_output=True, text=True).stdout.split()
     if not files:
@@ -208,5 +203,4 @@ def test_the_modules_of_0_2_0_can_be_imported():
     ]
     # These held only protocols and a helper class, which no public API offered.
     deleted = ["coord.member.clients.context", "coord.member.context", "coord.transports.resolver"]
-    missing = [*(f"coord.cli.{name}" for name in MOVED_WITHOUT_ALIAS.split()), *deleted]
-    assert run(OLD_PATHS, *paths).splitlines() == [f"No module named {path!r}" for path in missing]
+    assert run(OLD_PATHS, *paths).splitlines() == [f"No module named {path!r}" for path in deleted]

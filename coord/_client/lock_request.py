@@ -42,6 +42,7 @@ class LockRequest:
         "ended",
         "error",
         "granted_at",
+        "holder",
         "id",
         "is_delegated",
         "lease",
@@ -110,6 +111,8 @@ class LockRequest:
         self.lost = lost
         #: Called once, on the loop's thread, when the holder's work must stop. See `coord._client.stop_timer`.
         self.on_overdue: Callable[[], None] | None = None
+        #: The application's object for this hold. A callback may refer to it weakly, so it must stay alive.
+        self.holder: object = None
         self.claim = [True]
         self.state = NEW
         #: (session, id) identifies the request in the group. Both are 0 until the request is numbered.
@@ -168,6 +171,7 @@ class LockRequest:
         """Break the reference cycles with the caller's objects, so that a released hold needs no garbage collection."""
         self.notify = self.lost = ignore
         self.on_overdue = None
+        self.holder = None
 
     @property
     def is_in_use(self) -> bool:

@@ -99,7 +99,8 @@ class HoldState:
         self.reason = ""
         #: The `next_moment` of the loss.
         self.lost_at = -math.inf
-        #: The flags behind the events `Hold.lost` and `Hold.stopping`.
+        #: The flags behind the events `Hold.lost` and `Hold.stopping`. Unlike `was_lost`, the flag `lost` is also set
+        #: for a leadership that was released.
         self.lost = Flag()
         self.stopping = Flag()
         self.losses = HoldLosses()
@@ -151,9 +152,6 @@ class HoldState:
         if self._end or lease is None or not lease.is_valid(now):
             return False
         return (request.own_lease is None or now < request.until) and os.getpid() == self._pid
-
-    def seconds_left(self, now: float) -> float:
-        return max(0.0, min(self.lease.remaining(now), self.request.until - now)) if self.is_held() else 0.0
 
     def awaits_block(self, loop: Loop) -> bool:
         """Return whether the session of `loop` must last for as long as the block of this hold is open."""

@@ -31,6 +31,7 @@ def guarded(caller: Caller, steps: Steps) -> Steps:
         and work.pid == os.getpid()
         and (work.kind.rejects_locks or not hold.lost.is_set)
     ]
+    # A leader that has already lost its term may need a lock for its cleanup, so only a trapped one is interrupted.
     trapped = [hold for work in shortening_works() if (hold := lost_terms.trapping_hold(work, caller.loop))]
     return _run_checked(holds, trapped, steps) if holds or trapped else steps
 

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import subprocess
 import sys
 import threading
+import weakref
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
 import coord
 from coord.testing import Group
+from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 
 
@@ -77,3 +81,19 @@ def test_a_loss_that_is_reported_after_the_release_is_ignored(alone: coord.Node)
     with pytest.raises(coord.NotHeld, match="already released"):
         hold.release()
     assert reasons == []
+
+
+def test_a_hold_stays_alive_until_its_release():
+    with coord.Node(options=STEADY, registry=None) as here:
+        reference = weakref.ref(here.lock("l").acquire())
+        gc.collect()
+        assert reference().held()
+        reference().release()
+        until(lambda: reference() is None, "the released hold is freed")
+
+
+def test_check_with_min_remaining_uses_a_patched_held():
+    with coord.Node(options=STEADY, registry=None) as here:
+        hold = here.lock("l").acquire()
+        with mock.patch.object(hold, "held", return_value=False), pytest.raises(coord.LockLost):
+            hold.check(min_remaining=1)

@@ -18,8 +18,9 @@ from typing import Any, NamedTuple, Protocol
 
 from coord._client.lease import JEOPARDY, Lease
 from coord._client.lease import SUSPENDED as LEASE_SUSPENDED
-from coord._client.lock_request import GRANTED, WAITING, LockRequest
+from coord._client.lock_request import GRANTED, HELD, OVER, WAITING, LockRequest
 from coord._client.loop import Loop
+from coord._consensus.machine.commands import PRIORITY_MAX
 from coord._features.elections.leadership import SUSPENDED, Leadership, calls_of, may_work
 from coord._features.elections.stuck import StuckWork
 from coord._features.elections.term import Cause, Event, State, Term, wait_until
@@ -38,6 +39,8 @@ _log = Log("coord.locks")
 _REFUSED_SECONDS = 1.0
 #: Seconds between checks whether the `leader_only` calls of a term have returned.
 _CALLS_SECONDS = 0.05
+#: Seconds between two checks whether a former leader must give up its place at the head of the queue.
+_BOOST_SECONDS = 1.0
 #: Stands for the body of `run` or `lead` in `Term.tasks`.
 _BODY = "body"
 
@@ -285,8 +288,8 @@ class Campaign:
         """Whether the lock is wanted, and nothing delays the campaign. Any thread may read this."""
         return self.is_wanted and not self._is_backing_off and self._error is None and self._owner.may_campaign()
 
-    def _advance(self) -> None:
-        """Request the next term or clean up, unless a term is in progress."""
+    def _advance(self, boost: int = 0) -> None:
+        """Request the next term or clean up, unless a term is in progress. `boost` is added to the priority."""
         if self.term is not None or (loop := self.loop) is None:
             return
         if not self.is_wanted:
@@ -297,17 +300,19 @@ class Campaign:
             term.leadership = self._owner.new_leadership(loop, notify, partial(self.run_locked, self._expire, term))
             self.term = term
             self.has_requested = True
-            loop.engine.requests.acquire(request_of(term.leadership))
+            request = request_of(term.leadership)
+            request.priority = min(request.priority + boost, PRIORITY_MAX)
+            loop.engine.requests.acquire(request)
         self._owner.on_activity_changed()
 
-    def _on_ended(self, term: Term, backoff: float = 0.0) -> None:
+    def _on_ended(self, term: Term, backoff: float = 0.0, boost: int = 0) -> None:
         """Forget an ENDED term, and campaign again after `backoff` seconds."""
         self.term = None
         self._error = term.loop.engine.failure
         if backoff:
             self._is_backing_off = True
             term.loop.later(backoff, partial(self.run_locked, self._end_backoff))
-        self._advance()
+        self._advance(boost)
 
     def _end_backoff(self) -> None:
         self._is_backing_off = False
@@ -393,6 +398,7 @@ class Campaign:
             return
         state_of(term.leadership).lose(SUSPENDED)
         if term.state is State.LEADING:
+            term.has_met_outage = reason == SUSPENDED and _is_outage(term)
             self._stop_leading(term, Event.EXPIRED, reason)
         else:
             term.apply(Event.EXPIRED)
@@ -422,8 +428,32 @@ class Campaign:
             return
         self._owner.on_work_ended(term)
         # If only the lease expired, the session may have recovered and still hold the lock.
-        term.loop.engine.requests.lapse(request_of(term.leadership))
-        self._on_lock_gone(term)
+        request = request_of(term.leadership)
+        if term.has_met_outage and request.state == HELD and self.is_active and not term.has_failed:
+            self._succeed_itself(term, request)
+        else:
+            term.loop.engine.requests.lapse(request)
+            self._on_lock_gone(term)
+
+    def _succeed_itself(self, term: Term, request: LockRequest) -> None:
+        """Queue ahead of the candidates with the same priority, and only then give up the lock.
+
+        After an outage, the group treats every session as alive for another `session_ttl`. It would elect a candidate
+        whose host is still away, and then wait for that session and the lock-delay.
+        """
+        self._on_lock_gone(term, boost=1)
+        term.loop.engine.requests.lapse(request)
+        if self.term is not None:
+            self._end_boost(self.term, request)
+
+    def _end_boost(self, term: Term, former: LockRequest) -> None:
+        """Queue again with the ordinary priority, if the `former` hold has not passed to the request of `term`."""
+        if term.state is not State.CAMPAIGNING:
+            return
+        if former.state == OVER and request_of(term.leadership).state == WAITING:
+            self._abandon(term)
+        else:
+            term.loop.later(_BOOST_SECONDS, partial(self.run_locked, self._end_boost, term, former))
 
     def _check_calls(self, term: Term) -> None:
         if term.state is State.DRAINING and calls_of(term.leadership) and self._owner.awaits_calls(term):
@@ -437,7 +467,7 @@ class Campaign:
         if term.apply(Event.RELEASED):
             self._on_lock_gone(term)
 
-    def _on_lock_gone(self, term: Term) -> None:
+    def _on_lock_gone(self, term: Term, boost: int = 0) -> None:
         engine = term.loop.engine
         with suppress(ValueError):
             engine.own.watchers.remove(self._watcher)
@@ -453,4 +483,10 @@ class Campaign:
             election=self._name,
             reason=term.reason,
         )
-        self._on_ended(term, engine.options.session_ttl if term.has_failed else 0.0)
+        self._on_ended(term, engine.options.session_ttl if term.has_failed else 0.0, boost)
+
+
+def _is_outage(term: Term) -> bool:
+    """Return whether the lease has run out although this process was running and healthy. Runs on the loop's thread."""
+    engine = term.loop.engine
+    return not state_of(term.leadership).lease.late and engine.now < engine.own.beat_by

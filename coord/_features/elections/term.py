@@ -108,6 +108,8 @@ class Term:
         self.body: Scope | None = None
         #: The next campaign is delayed. Work can fail in any state.
         self.has_failed = False
+        #: The term was lost because the group did not respond, although this process was healthy.
+        self.has_met_outage = False
         #: The coordinator is stopping, which it can start to do in any state.
         self.is_at_stop = False
 

@@ -1,0 +1,81 @@
+"""Who leads after an outage. The group cannot know yet which of the waiting candidates are alive."""
+
+import pytest
+
+import coord
+from coord.testing import Group
+
+TTL = coord.Options().session_ttl
+
+
+@pytest.fixture
+def group():
+    with Group(virtual=True) as made:
+        yield made
+
+
+def campaign(group, **priorities):
+    """Return a candidate in each member. The first leads, and the others wait in the given order."""
+    elections = {}
+    for name, priority in priorities.items():
+        elections[name] = group[name].election("job", priority=priority)
+        elections[name].volunteer()
+        group.run(5)
+    assert elections["a"].is_leader
+    return elections
+
+
+def queue(group, member):
+    return [(each.owner, each.priority) for each in group[member]._caller.view.lock("election:job").queue]
+
+
+@pytest.mark.parametrize("seconds", [TTL + 3, 12 * TTL])
+def test_the_former_leader_does_not_wait_for_a_standby_that_is_still_away(group, seconds):
+    elections = campaign(group, a=0, b=0, c=0)
+    token = elections["a"].leader().token
+    group.partition("a", "b", "c")
+    group.run(seconds)
+    assert not elections["a"].is_leader
+    group.partition(["a", "c"], ["b"])
+    group.wait_until(lambda: elections["a"].is_leader, timeout=TTL)
+    assert elections["a"].leader().token > token
+    assert queue(group, "a") == [("b", 0), ("c", 0)]
+
+
+def test_a_higher_priority_is_still_elected_first(group):
+    elections = campaign(group, a=0, b=0, c=1)
+    group.partition("a", "b", "c")
+    group.run(TTL + 3)
+    group.heal()
+    group.run(TTL)
+    assert elections["c"].is_leader
+    assert queue(group, "c") == [("b", 0), ("a", 0)]
+
+
+def test_a_leader_that_was_replaced_joins_the_end_of_the_queue(group):
+    elections = campaign(group, a=0, b=0, c=0)
+    group.partition(["a"], ["b", "c"])
+    group.wait_until(lambda: elections["b"].is_leader, timeout=4 * TTL)
+    group.heal()
+    group.run(TTL)
+    assert elections["b"].is_leader
+    assert queue(group, "b") == [("c", 0), ("a", 0)]
+
+
+@pytest.mark.parametrize("fault", ["paused", "unhealthy", "resigned"])
+def test_a_leader_that_is_unfit_or_unwilling_is_replaced(group, fault):
+    elections = campaign(group, a=0, b=0, c=0)
+    group.partition("a", "b", "c")
+    if fault == "paused":
+        group.pause("a")
+    elif fault == "unhealthy":
+        group["a"].session.beat(1)
+    group.run(TTL + 3)
+    if fault == "paused":
+        group.resume("a")
+    elif fault == "unhealthy":
+        group["a"].session.beat(100 * TTL)
+    else:
+        elections["a"].close()
+    group.heal()
+    group.wait_until(lambda: elections["b"].is_leader, timeout=TTL)

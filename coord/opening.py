@@ -70,7 +70,8 @@ def open(
     healthcheck: as for `coord.Node`. It applies to this process's session and locks.
     cache: as for `coord.connect`.
     timeout: the limit in seconds for each start, including a lazy start and a forked child's. A call that triggers
-        such a start waits only for its own timeout, and the start then continues in the background.
+        such a start waits only for its own timeout, and the start then continues in the background. During an outage,
+        a call with a finite timeout above 30 s repeats the start until that timeout ends.
     on_fork: what happens in a forked child. With "raise", every call raises ForkedError. With "attach", the child
         attaches with its own session. Watches, callbacks, candidates and party memberships continue in the child,
         while locks stay with the parent. The child attaches on first use. If it has inherited such background work,

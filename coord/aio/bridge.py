@@ -119,6 +119,9 @@ class Bridge:
         seconds, started_at = self.caller.default_timeout if timeout is None else in_seconds(timeout), clock()
         if not isinstance(seconds, int | float) or not 0 <= seconds < float("inf"):
             return await self.call(function, timeout=timeout)
+        if self.caller.lifecycle.retries_start_within(seconds):
+            # A pool thread cannot be cancelled, and would block the process's exit until the timeout.
+            return await self.wait(partial(function, timeout=timeout))
 
         def run() -> T:
             queued = clock() - started_at

@@ -22,6 +22,7 @@ A fork changes nothing in the parent. In the child, `Lifecycle.continue_in_child
 
 from __future__ import annotations
 
+import math
 import os
 import threading
 from collections.abc import Callable
@@ -44,6 +45,9 @@ from coord._process.shutdown import FINISH_SECONDS, STOP_SECONDS
 from coord.errors import ClosedError, ConfigurationError, Unavailable
 
 _log = Log("coord.host")
+
+#: The default limit of one attempt to start, in seconds. A call with a longer, finite timeout makes further attempts.
+_ATTEMPT_SECONDS = 30.0
 
 
 class State(IntEnum):
@@ -132,7 +136,7 @@ class Lifecycle:
         self._locks: dict[str, threading.RLock] = {}
         self._threads = StartThreads(self, self._stop_ended)
 
-    def make_restartable(self, *, lazy: bool, attach: bool, timeout: float = 30.0) -> None:
+    def make_restartable(self, *, lazy: bool, attach: bool, timeout: float = _ATTEMPT_SECONDS) -> None:
         """Allow several runs.
 
         lazy: start the coordinator on first use.
@@ -217,12 +221,17 @@ class Lifecycle:
     def has_logged(self, error: Exception) -> bool:
         return self.runs.has_logged(error)
 
+    def retries_start_within(self, seconds: float) -> bool:
+        """Return whether a call with this timeout would have to start the coordinator, and would retry in an outage."""
+        return self.start_pending and _ATTEMPT_SECONDS < seconds < math.inf
+
     def start_on_use(self, seconds: float) -> bool:
         """Start a coordinator that is waiting for its first use. Return False if it is still starting after `seconds`.
 
         Raises ClosedError if a restartable coordinator was stopped, and any error of the start.
         """
-        if self.start_pending and not self._is_inside_start and not self._threads.attempt(seconds, self._timeout):
+        attempt = self._threads.attempt_repeatedly if self.retries_start_within(seconds) else self._threads.attempt
+        if self.start_pending and not self._is_inside_start and not attempt(seconds, self._timeout):
             return False
         if self.is_restartable and self.is_stopped and self._caller.loop is None:
             raise ClosedError(f"{self.name!r} has been stopped. Call start(), or use it in a with statement.")

@@ -74,6 +74,27 @@ class StartThreads:
         attempt.check()
         return True
 
+    def attempt_repeatedly(self, seconds: float, start_timeout: float) -> bool:
+        """Like `attempt`, but retry during an outage. After `seconds`, raise Unavailable if an attempt has failed."""
+        lifecycle = self._lifecycle
+        deadline = clock() + seconds
+        failure: Unavailable | None = None
+        while lifecycle.start_pending and clock() < deadline:
+            try:
+                if self.attempt(deadline - clock(), start_timeout):
+                    return True
+            except Unavailable as error:
+                self._accept_outage(error)
+                failure = error
+                _poll(self._stop_ended, lambda: not lifecycle.start_pending, min(_RETRY_MIN, deadline - clock()))
+        if lifecycle.start_pending and failure is not None:
+            raise Unavailable(
+                f"The call had no effect, because {lifecycle.name!r} could not start within {seconds:g} s. "
+                f"The last failed attempt reported: {failure}",
+                leader=failure.leader,
+            ) from failure
+        return not lifecycle.start_pending
+
     def outlast_outage(self, is_wanted: Callable[[], bool], start_timeout: float) -> None:
         """Implement `Lifecycle.outlast_outage`."""
         lifecycle = self._lifecycle
@@ -92,11 +113,16 @@ class StartThreads:
             try:
                 await_attempt()
             except Unavailable as error:
-                if lifecycle.is_stopped or isinstance(error, PermanentError):
-                    raise
-                if not lifecycle.has_logged(error):
-                    self.outage.report(lifecycle.name, str(error))
+                self._accept_outage(error)
                 _poll(self._stop_ended, is_abandoned, _RETRY_MIN)
+
+    def _accept_outage(self, error: Unavailable) -> None:
+        """Log the error of an attempt that a call is about to repeat. Raise the error if a retry cannot help."""
+        lifecycle = self._lifecycle
+        if lifecycle.is_stopped or isinstance(error, PermanentError):
+            raise error
+        if not lifecycle.has_logged(error):
+            self.outage.report(lifecycle.name, str(error))
 
     def _shared_attempt(self, deadline: float, start_timeout: float) -> _Attempt:
         """Return the attempt in progress, or a new one, for a call that waits until `deadline`."""

@@ -44,6 +44,23 @@ async def async_lock(here, election):
         return "done"
 
 
+def long_lock(here, election, timeout=10 * MAX_WAIT):
+    return here.lock("migrate").acquire(timeout=timeout)
+
+
+def long_write(here, election, timeout=10 * MAX_WAIT):
+    return here.config.put("k", 1, timeout=timeout)
+
+
+async def async_long_lock(here, election, timeout=10 * MAX_WAIT):
+    return await coord.aio.Coordinator(here).lock("migrate").acquire(timeout=timeout)
+
+
+async def async_long_write(here, election, timeout=10 * MAX_WAIT):
+    return await coord.aio.Coordinator(here).config.put("k", 1, timeout=timeout)
+
+
+LONG_CALLS = [long_lock, long_write, async_long_lock, async_long_write]
 WAITS = [wait, async_wait]
 RUNS = [run, async_run]
 LOCKS = [lock, async_lock]
@@ -114,7 +131,30 @@ def test_a_call_outlasts_an_outage_and_logs_each_cause_once(failing, monkeypatch
     assert [caplog.text.count(text) for text in ("silent for", "in recovery", "available again")] == [1, 1, 1]
 
 
-@pytest.mark.parametrize("call", WAITS + RUNS + LOCKS)
+@pytest.mark.parametrize("call", LONG_CALLS)
+def test_a_call_with_a_long_timeout_retries(failing, call):
+    assert complete(call, failing(coord.Unavailable("outage"), coord.Unavailable("outage")))
+
+
+@pytest.mark.parametrize("call", LONG_CALLS)
+def test_a_call_raises_unavailable_when_its_long_timeout_ends(failing, monkeypatch, call):
+    def attempt(seconds, start_timeout):
+        now[0] += min(seconds, start_timeout)
+        if seconds < start_timeout:
+            return False
+        raise coord.Unavailable("outage")
+
+    now = [0.0]
+    here = failing()
+    monkeypatch.setattr(start_threads, "clock", lambda: now[0])
+    monkeypatch.setattr(start_threads, "_RETRY_MIN", 0.0)
+    monkeypatch.setattr(here._caller.lifecycle._threads, "attempt", attempt)
+    with pytest.raises(coord.Unavailable, match=r"could not start within .* outage"):
+        complete(partial(call, timeout=1000), here)
+    assert 1000 - MAX_WAIT < now[0] <= 1000
+
+
+@pytest.mark.parametrize("call", WAITS + RUNS + LOCKS + LONG_CALLS)
 @pytest.mark.parametrize("kind", [HandshakeFailed, coord.ConfigurationError, ImportError])
 def test_a_permanent_error_ends_the_retries(failing, loading, call, kind):
     here = failing(coord.Unavailable("outage"), kind("permanent"))
@@ -132,8 +172,9 @@ def test_a_late_failure_of_the_start_is_not_taken_for_a_stop(failing):
 
 def test_other_calls_do_not_retry(failing, loading):
     here = failing()
-    limited_lock = here.lock("migrate", timeout=MAX_WAIT)
-    for call in here.start, here.__enter__, partial(here.wait, MAX_WAIT), limited_lock.__enter__:
+    limited_lock = here.lock("migrate", timeout=30)
+    unlimited_write = partial(here.config.put, "k", 1, timeout=float("inf"))
+    for call in here.start, here.__enter__, partial(here.wait, 30), limited_lock.__enter__, unlimited_write:
         failing(coord.Unavailable("outage"))
         with pytest.raises(coord.Unavailable, match="outage"):
             call()
@@ -167,13 +208,13 @@ def test_an_asgi_lock_retries_only_in_a_startup_under_gunicorn(failing, monkeypa
     assert str(results[0]) == ("done" if (server, phase) == ("gunicorn", "startup") else "outage")
 
 
-@pytest.mark.parametrize("call", WAITS + RUNS + LOCKS)
+@pytest.mark.parametrize("call", WAITS + RUNS + LOCKS + LONG_CALLS)
 def test_a_stop_ends_the_retries(stuck, call):
     here, await_stuck = stuck
     result = begin(call, here)
     await_stuck()
     here.stop()
-    if call in LOCKS:
+    if call in LOCKS + LONG_CALLS:
         assert isinstance(result.exception(MAX_WAIT), coord.ClosedError)
     else:
         assert result.result(MAX_WAIT) is (True if call in WAITS else None)
@@ -198,7 +239,7 @@ def test_a_closed_candidate_does_not_wait_for_the_group(stuck, call):
     assert isinstance(begin(call, here, election).exception(MAX_WAIT), coord.ClosedError)
 
 
-@pytest.mark.parametrize("call", [async_wait, async_run, async_lock])
+@pytest.mark.parametrize("call", [async_wait, async_run, async_lock, async_long_lock, async_long_write])
 def test_a_cancellation_ends_the_retries(stuck, call):
     here, await_stuck = stuck
     earlier = set(threading.enumerate())

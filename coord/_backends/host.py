@@ -83,6 +83,9 @@ _RESTART_BACKOFF_MIN, _RESTART_BACKOFF_MAX = 1.0, 30.0
 _CHECK_SECONDS, _BUSY_CHECKS = 2.0, 5
 #: Seconds that the member may take for each step of a move: draining, handing its leadership over, and stopping.
 _MOVE_SECONDS = 2.0
+#: Seconds that a stop may spend draining, and how long it awaits a client that has written no register.
+_DRAIN_SECONDS = 2.0
+_CONFIRM_SECONDS = 0.1
 #: Seconds within which a member has to be ready after a takeover, unless it is still loading its data.
 _START_SECONDS = 60.0
 #: Seconds that a helper process may take to import coord, before the member runs on a thread instead.
@@ -149,11 +152,22 @@ class HostMember(MemberBackend):
         return replica
 
     def _leave(self, loop: Loop, timeout: float, end_session: bool) -> None:
+        deadline = clock() + timeout
+        if timeout > 0 and not is_awaited():
+            self._drain_for_stop(min(_DRAIN_SECONDS, timeout / 2))
+        timeout = deadline - clock()
         if self.config.voters:
             assert self._data_dir is not None
             elastic_member.leave_if_unused(loop, self._data_dir, timeout, end_session)
         else:
             super()._leave(loop, timeout, end_session)
+
+    def _drain_for_stop(self, timeout: float) -> None:
+        """Like `drain`, but a paused worker causes a long wait only if it may have a register write in flight."""
+        deadline = clock() + timeout
+        self.drain(min(_CONFIRM_SECONDS, timeout))
+        if (left := deadline - clock()) > 0:
+            self.drain(left, only_writers=True)
 
     def prepare(self) -> bool:
         """Import the modules that `start` needs, and return whether metrics are enabled.
@@ -177,11 +191,12 @@ class HostMember(MemberBackend):
             return "a helper process could not serve the application's metrics on the metrics port"
         return ""
 
-    def drain(self, timeout: float) -> None:
+    def drain(self, timeout: float, *, only_writers: bool = False) -> None:
         """Wait until stopping would leave no client with an unknown outcome. The member must be stopped afterwards."""
         with suppress(CoordError):  # the member has already stopped
             loop = self._caller.running_loop()
-            loop.when(lambda: member_of(loop).service.queries.drain() or None, loop.clock() + timeout)
+            queries = member_of(loop).service.queries
+            loop.when(lambda: queries.drain(only_writers=only_writers) or None, loop.clock() + timeout)
 
     def _expose(self, loop: Loop) -> Callable[[], None] | None:
         if not self._publishes:

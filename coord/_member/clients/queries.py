@@ -137,6 +137,8 @@ class QueryService:
         self.is_draining = False
         #: The clients that have yet to confirm the announcement of `drain`.
         self._undrained: set[AttachedClient] = set()
+        #: The clients that have sent a query with an effect.
+        self._writers: set[AttachedClient] = set()
 
     def __len__(self) -> int:
         return len(self._pending)
@@ -151,9 +153,11 @@ class QueryService:
         if self.is_draining and message.number == DRAIN:
             self._undrained.discard(client)
             return
-        if self.is_draining and _has_effect(message):
-            self._connections.send(client, Busy(QUERY, message.number, QUERIES))
-            return
+        if _has_effect(message):
+            self._writers.add(client)
+            if self.is_draining:
+                self._connections.send(client, Busy(QUERY, message.number, QUERIES))
+                return
         replica = self._replica
         if message.number > PINGS:
             client.pinged_revision = max(client.pinged_revision, message.min_index)
@@ -173,17 +177,19 @@ class QueryService:
         elif pending.poll is None:
             self._wait(pending)
 
-    def drain(self) -> bool:
+    def drain(self, *, only_writers: bool = False) -> bool:
         """Accept no more queries that have an effect, and return whether a restart would now lose the outcome of none.
 
         Call this repeatedly. The member must stop afterwards, because clients keep such queries for its successor.
+        `only_writers` ignores a missing confirmation from a client that has never sent such a query.
         """
         if not self.is_draining:
             self.is_draining = True
             self._undrained = set(self._connections.clients.values())
             for client in self._connections.clients.values():
                 self._connections.send(client, Busy(QUERY, DRAIN, QUERIES))
-        return not self._undrained and not any(_has_effect(pending.query) for pending in self._pending.values())
+        unconfirmed = self._undrained & self._writers if only_writers else self._undrained
+        return not unconfirmed and not any(_has_effect(pending.query) for pending in self._pending.values())
 
     @property
     def is_changing_group(self) -> bool:
@@ -246,6 +252,7 @@ class QueryService:
     def forget(self, client: AttachedClient) -> None:
         """Drop the queries of a disconnected client."""
         self._undrained.discard(client)
+        self._writers.discard(client)
         self._throttled.pop(client, None)
         for place, pending in list(self._pending.items()):
             if pending.client is client:

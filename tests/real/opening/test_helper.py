@@ -23,6 +23,8 @@ from coord._backends.helper import Helper, from_row, to_row
 from coord._backends.host import HostMember
 from coord._backends.member_config import MemberConfig
 from coord._consensus.security.keys import Keys
+from coord._consensus.wire.client_messages import DRAIN
+from coord._member.clients.queries import QueryService
 from coord._platform import gil, spawn
 from coord._platform.processes import open_process, this_process
 from real.opening.fixtures import Opener
@@ -135,6 +137,48 @@ def test_register_writes_keep_their_outcomes_while_the_member_moves(opened, monk
         finally:
             has_moved.set()
         list(results)
+
+
+@pytest.mark.parametrize("mode", ["thread", pytest.param("process", marks=pytest.mark.slow)])
+def test_register_writes_keep_their_outcomes_while_the_owner_stops(opened, monkeypatch, mode):
+    monkeypatch.setattr(host_member, "_DRAIN_SECONDS", MAX_WAIT)
+    owner = opened("a", mode=mode)
+    other = opened("a", mode="thread")
+    counts = dict.fromkeys("abcd", 0)
+    has_stopped = threading.Event()
+
+    def count(key: str) -> None:
+        while not has_stopped.is_set():
+            assert other.register(key).increment() == counts[key] + 1
+            counts[key] += 1
+
+    with ThreadPoolExecutor(4) as threads:
+        results = threads.map(count, counts)
+        try:
+            until(lambda: all(counts.values()), "the first writes")
+            owner.stop(MAX_WAIT)
+        finally:
+            has_stopped.set()
+        list(results)
+
+
+@pytest.mark.parametrize(("has_written", "timeout"), [(False, 10 * MAX_WAIT), (True, 0.5)])
+def test_a_silent_worker_does_not_hold_up_the_owners_stop(opened, monkeypatch, has_written, timeout):
+    def ignore_confirmation(queries, client, message):
+        if message.number != DRAIN:
+            handle(queries, client, message)
+
+    handle = QueryService.handle
+    monkeypatch.setattr(QueryService, "handle", ignore_confirmation)
+    monkeypatch.setattr(host_member, "_DRAIN_SECONDS", 10 * MAX_WAIT)
+    owner = opened("a", mode="thread")
+    other = opened("a", mode="thread")
+    if has_written:
+        other.register("r").increment()
+    stopping = threading.Thread(target=owner.stop, args=(timeout,), daemon=True)
+    stopping.start()
+    stopping.join(MAX_WAIT)
+    assert not stopping.is_alive()
 
 
 def test_the_member_moves_only_after_a_running_command_has_ended(opened, monkeypatch, caplog):

@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple
 
+from coord._client.reads import Read
 from coord._consensus.machine import commands
 from coord._consensus.raft.batch import encode_entry
 from coord._consensus.storage.directory import belongs_to
@@ -60,8 +61,10 @@ _ANNOUNCE_SECONDS = 5.0
 class _Closing:
     """The attempts to close a dead owner's session."""
 
-    next_attempt_at: float
+    #: Programs may rely on the session's locks until this time.
+    not_before: float
     give_up_at: float
+    retry_at: float = -math.inf
     is_logged: bool = False
 
 
@@ -114,6 +117,8 @@ class DeadOwners:
         self._polled_at = -math.inf
         #: When `poll` must be called, even if the member has no other work.
         self.due = math.inf
+        #: Clients of the member's previous run have died, and its state may not show their sessions yet.
+        self.is_catching_up = False
 
     def __len__(self) -> int:
         return len(self._owners)
@@ -170,6 +175,14 @@ class DeadOwners:
             for owner in self._attached.of(process):
                 if not exists(directory, owner.rpartition("~")[2]):
                     self._attached.remove(owner)
+        if self._owners:
+            self.is_catching_up = True
+            self._replica.reads.add([Read(self._on_caught_up)])
+
+    def _on_caught_up(self, error: object) -> None:
+        self.is_catching_up = False
+        if error is None:
+            self._close_sessions()
 
     # -- clients
 
@@ -302,9 +315,15 @@ class DeadOwners:
         """End the session of `owner`, whose process has died. If other processes may use the same owner name, pass
         `session` to end only that session."""
         now = self._replica.now
-        self._owners.setdefault((owner, session), _Closing(max(now, not_before), now + _RETRY_SECONDS))
+        self._owners.setdefault((owner, session), _Closing(not_before, now + _RETRY_SECONDS))
         if len(self._owners) > _OWNERS_MAX:
             del self._owners[next(iter(self._owners))]
+        self._close_sessions()
+
+    def outbox_restarted(self) -> None:
+        """Propose the closes that the outbox has dropped again, so that they precede the commands of any successor."""
+        for closing in self._owners.values():
+            closing.retry_at = -math.inf
         self._close_sessions()
 
     def housekeep(self) -> None:
@@ -339,8 +358,8 @@ class DeadOwners:
             return
         for (owner, only), closing in list(self._owners.items()):
             session = self._session_of(owner, only)
-            if session and now >= closing.next_attempt_at:
-                closing.next_attempt_at = now + _RETRY_HEARTBEATS * replica.options.heartbeat
+            if session and now >= max(closing.not_before, closing.retry_at):
+                closing.retry_at = now + _RETRY_HEARTBEATS * replica.options.heartbeat
                 # A queue's child for one job normally exits without closing its session, but has no locks by then.
                 log = _log.info if replica.machine.sessions[session].requests and not closing.is_logged else _log.debug
                 log("%s: ending the session of %s because its process has exited", replica.identity.name, owner)

@@ -16,9 +16,12 @@ from types import SimpleNamespace
 import pytest
 
 import coord
+from coord._backends.member import MemberBackend
+from coord._consensus.machine.commands import close_dead_session
+from coord._consensus.raft.batch import encode_entry
 from coord._consensus.storage.liveness import LivenessLock
-from coord._consensus.wire.client_messages import Alive
-from coord._member.clients import dead_owners
+from coord._consensus.wire.client_messages import Alive, Submit
+from coord._member.clients import dead_owners, service
 from coord._member.clients.connections import AttachedClient
 from coord._platform import processes
 from coord._platform.clock import clock
@@ -90,6 +93,65 @@ def test_the_lock_is_released_if_holder_and_member_die_together(host: ManyProces
     assert others[1].call("take", lock="both") > before
     for process in (others[0], member):
         process.close()
+
+
+PREDECESSOR = """
+import os, signal, sys, coord
+here = coord.open(data_dir=sys.argv[1], registry=None, mode="thread", options=coord.Options(session_ttl=300))
+here.lock("job").acquire()
+here.config.put("worker", 1, ephemeral=True)
+os.kill(os.getpid(), signal.SIGKILL)
+"""
+
+
+@pytest.fixture
+def killed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[], coord.Coordinator]:
+    """Kill the only process of a group, and return a function that opens its directory again."""
+    assert subprocess.run([sys.executable, "-c", PREDECESSOR, tmp_path]).returncode == -signal.SIGKILL
+    # A heartbeat would hide the fault if it happened to come before the first call.
+    monkeypatch.setattr(dead_owners.DeadOwners, "housekeep", lambda owners: None)
+    options = coord.Options(**OPTIONS, election_timeout=(MAX_WAIT / 2, MAX_WAIT))
+    return partial(coord.open, data_dir=tmp_path, registry=None, mode="thread", options=options)
+
+
+def test_a_restarted_process_finds_nothing_of_its_predecessor(killed: Callable[[], coord.Coordinator]) -> None:
+    with killed() as here:
+        assert "worker" not in here.config
+        assert here.lock("job").acquire(blocking=False)
+
+
+def test_a_call_does_not_overtake_the_end_of_a_dead_session(killed, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A worker can attach before the member has caught up and found that session."""
+    on_caught_up = dead_owners.DeadOwners._on_caught_up
+    submit = service._HANDLERS[Submit]
+    delayed = []
+
+    def catch_up_after_submit(self, client, message):
+        submit(self, client, message)
+        if delayed:
+            on_caught_up(*delayed.pop())
+
+    monkeypatch.setattr(MemberBackend, "_start_alone", lambda *arguments: None)
+    monkeypatch.setattr(dead_owners.DeadOwners, "outbox_restarted", lambda owners: None)
+    monkeypatch.setattr(dead_owners.DeadOwners, "_on_caught_up", lambda *arguments: delayed.append(arguments))
+    monkeypatch.setitem(service._HANDLERS, Submit, catch_up_after_submit)
+    with killed() as here:
+        assert here.lock("job").acquire(blocking=False)
+
+
+def test_a_dropped_close_is_repeated_immediately_but_never_early(tmp_path: Path) -> None:
+    owners = resumed(tmp_path)
+    replica = owners._replica
+    proposed = []
+    replica.core.leader = "a"
+    replica.identity = SimpleNamespace(name="a")
+    replica.options = coord.Options()
+    replica.outbox = SimpleNamespace(add=proposed.append)
+    replica.machine = SimpleNamespace(session_of={"w~1": 1, "b": 2}.get, sessions={1: SimpleNamespace(requests=())})
+    owners.add("w~1")
+    owners.add("b", 2, not_before=1.0)
+    owners.outbox_restarted()
+    assert proposed == 2 * [encode_entry(close_dead_session(1))]
 
 
 HOLDER = """
@@ -317,6 +379,7 @@ def test_a_member_wakes_to_poll_only_for_a_process_with_a_lock(tmp_path: Path, m
 
 def resumed(directory: Path) -> dead_owners.DeadOwners:
     """Return the `DeadOwners` of a fake member that has just started in `directory`."""
-    owners = dead_owners.DeadOwners(SimpleNamespace(now=0.0, core=SimpleNamespace(leader=None)))
+    replica = SimpleNamespace(now=0.0, core=SimpleNamespace(leader=None), reads=SimpleNamespace(add=list))
+    owners = dead_owners.DeadOwners(replica)
     owners.watch(ExitWatcher(print, print, owners.on_process_death), print, str(directory), int)
     return owners

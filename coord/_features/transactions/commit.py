@@ -1,7 +1,8 @@
 """Runs a two-phase commit as the transaction coordinator, including the handling of failures at each step.
 
 Only the transaction coordinator can commit. It can therefore roll back on its own before it has proposed the commit,
-and after the group has rejected it. While the outcome is unknown, it leaves prepared branches to recovery.
+and after the group has rejected it. While the outcome is unknown, it leaves prepared branches to recovery. After
+an interrupt, it first asks the group for the outcome.
 """
 
 from __future__ import annotations
@@ -16,14 +17,16 @@ from coord._consensus.machine.transaction_table import ABORTED, COMMITTED, INTEN
 from coord._features.calls.caller import Caller
 from coord._features.calls.config_writes import outcome
 from coord._features.transactions.commit_hooks import run_commit_hooks
+from coord._features.transactions.interruption import RESOLVE_SECONDS, Interruption, warn_about_unfinished
 from coord._features.transactions.ledger import ledger_of
 from coord._features.transactions.participants.base import BEST_EFFORT, MARKABLE, RECOVERABLE
 from coord._features.transactions.participants.driver_errors import is_transient_for_participant
 from coord._features.transactions.records import TransactionRecords
 from coord._features.transactions.recovery import Branch, is_due
-from coord._platform.interrupts import interrupt_in, reraise_interrupt
+from coord._platform.interrupts import ignoring, reraise_interrupt
 from coord._platform.logs import Log
 from coord.errors import (
+    ClosedError,
     Conflict,
     CoordError,
     HeuristicMixed,
@@ -60,8 +63,11 @@ class Commit:
         self._blocking_intent = ""
         self._pins = False
         self._mixed: HeuristicMixed | None = None
-        #: A signal handler's exception. `end` raises it after finishing the other branches.
-        self._interrupt: BaseException | None = None
+        self._interruption = Interruption()
+        #: Whether a closing event loop has cancelled a database call. Later calls still work.
+        self._was_cancelled = False
+        #: The branches whose commit or rollback has started, and whether it has succeeded.
+        self._finished: dict[Branch, bool] = {}
 
     @property
     def is_aborted(self) -> bool:
@@ -78,12 +84,15 @@ class Commit:
                 self._commit_locally(self.branches[0])
             else:
                 self._decide(compares, operations)
+            self._finish_branches()  # not left to `end`, which an interrupt could skip at its very start
         except HeuristicMixed as error:
             self._record_mixed(error)
         except TransactionAborted:
             raise
-        except Exception as error:
-            reraise_interrupt(error)
+        except BaseException as error:
+            if self._interruption.postpone(error) or not isinstance(error, Exception):
+                return  # `end` raises it
+            self._was_cancelled = isinstance(error, ClosedError)
             if self._state == ABORTED:
                 of_group = isinstance(error, CoordError)
                 retryable = (
@@ -176,23 +185,75 @@ class Commit:
 
     def end(self) -> None:
         """Finish the branches whose outcome is known, and release the connections. May raise HeuristicMixed."""
-        committed = self._state == COMMITTED
-        finished: list[str] = []
-        with ExitStack() as cleanup:  # an interrupt in one step must not leak the other connections
-            for branch in reversed(self.branches):
-                cleanup.callback(self._attempt, branch, partial(branch.participant.release, committed))
-            cleanup.callback(self._notify_group, finished)
-            for branch in self.branches:
-                if self._finish(branch) and committed and branch.guarantee == RECOVERABLE:
-                    finished.append(branch.key)
         try:
-            if committed:
-                run_commit_hooks([branch.participant for branch in self.branches])
+            with ExitStack() as cleanup:  # an interrupt in one step must not leak the other connections
+                for branch in reversed(self.branches):
+                    cleanup.callback(self._interruption.run, partial(self._release, branch))
+                cleanup.callback(self._notify_group)
+                if not self._is_interrupted:
+                    self._interruption.run(self._finish_branches)
+                if self._is_interrupted:
+                    self._interruption.run(self._finish_interrupted)
+            if self._is_interrupted and self.is_known and self._state != _UNKNOWN:
+                self._interruption.run(self._await_notification)
+            if self._state == COMMITTED:
+                self._interruption.run(partial(run_commit_hooks, [branch.participant for branch in self.branches]))
         finally:
             if self._mixed is not None:
-                raise self._mixed
-            if self._interrupt is not None:
-                raise self._interrupt
+                if isinstance(self._interruption.error, Exception | None):
+                    raise self._mixed
+                _log.error("%s", self._mixed)  # an exit must propagate unchanged
+            self._interruption.reraise()
+
+    @property
+    def _is_interrupted(self) -> bool:
+        return self._interruption.error is not None or self._was_cancelled
+
+    def _finish_interrupted(self) -> None:
+        """Determine the outcome if it is unknown, and finish the branches that the interrupt has left."""
+        try:
+            # Once a branch has been finished without the outcome, only recovery may act on a commit.
+            if self._state == _UNKNOWN and self.is_known and not self._finished:
+                with ignoring(Exception):  # the warning below reports the consequence
+                    self._learn_outcome()
+            for branch in self.of(RECOVERABLE):
+                if not self._finished.get(branch):
+                    self._finished.pop(branch, None)
+            self._finish_branches()
+        finally:
+            if self.is_known:
+                warn_about_unfinished(
+                    self.id, [branch.name for branch in self.of(RECOVERABLE) if not self._finished.get(branch)]
+                )
+
+    def _learn_outcome(self) -> None:
+        """Get the group's decision as recovery does, which aborts the transaction unless it has committed."""
+        records = TransactionRecords(self._caller, RESOLVE_SECONDS)
+        marker = next(iter(self.of(MARKABLE)), None)
+        if marker is None:
+            state = records.resolve(self.id)[0]
+        else:
+            with records.timeout_paused():
+                self._finished[marker] = self._finish(marker)
+            if not self._finished[marker]:
+                return  # the connection could still see its own uncommitted marker
+            state = marker.finish(records, records.status(self.id))
+        if state in (COMMITTED, ABORTED):
+            self._state = state
+
+    def _await_notification(self) -> None:
+        """Wait until the group has released the transaction's keys and locks, because the process may exit next."""
+        with suppress(CoordError):
+            self.ledger.settle(self.ledger.loop.clock() + RESOLVE_SECONDS)
+
+    def _release(self, branch: Branch) -> None:
+        self._attempt(branch, partial(branch.participant.release, self._state == COMMITTED))
+
+    def _finish_branches(self) -> None:
+        for branch in self.branches:
+            if branch not in self._finished:
+                self._finished[branch] = False
+                self._finished[branch] = self._finish(branch)
 
     def _finish(self, branch: Branch) -> bool:
         participant, guarantee = branch.participant, branch.guarantee
@@ -205,12 +266,15 @@ class Commit:
             return rolled_back
         if not self.is_known or guarantee == MARKABLE:
             return False
-        done = self._attempt(branch, participant.tpc_commit)
-        if not done and guarantee == BEST_EFFORT:
-            self._attempt(branch, participant.tpc_rollback)  # or its next commit would include these changes
-            self._record_mixed(
-                HeuristicMixed(self.id, (branch.name,), "it has committed, but a best-effort commit failed")
-            )
+        done = False
+        try:
+            done = self._attempt(branch, participant.tpc_commit)
+        finally:
+            if not done and guarantee == BEST_EFFORT:
+                self._record_mixed(
+                    HeuristicMixed(self.id, (branch.name,), "it has committed, but a best-effort commit failed")
+                )
+                self._attempt(branch, participant.tpc_rollback)  # or its next commit would include these changes
         return done
 
     def _record_mixed(self, mixed: HeuristicMixed) -> None:
@@ -236,7 +300,7 @@ class Commit:
             if is_due(status, self._caller.options.transaction_grace):
                 marker.finish(records, status)
 
-    def _notify_group(self, finished: list[str]) -> None:
+    def _notify_group(self) -> None:
         if self._state == _UNKNOWN and self.is_known:
             self.ledger.send(commands.resolve, self.id)
             self.ledger.mark_in_doubt(self.id)
@@ -244,6 +308,8 @@ class Commit:
         if self._intent:
             self.ledger.send(commands.resolve, self.id, self._intent, self._state == COMMITTED)
         counted = "mixed" if self._mixed else "in_doubt" if self._state == _UNKNOWN else self._state
+        committed = self.of(RECOVERABLE) if self._state == COMMITTED else []
+        finished = [branch.key for branch in committed if self._finished.get(branch)]
         immediately = self._pins and bool(finished)
         self.ledger.close(self.id, finished, known=self.is_known, outcome=counted, immediately=immediately)
 
@@ -253,7 +319,8 @@ class Commit:
         except HeuristicMixed as error:
             self._record_mixed(error)
         except Exception as error:
-            self._interrupt = self._interrupt or interrupt_in(error)
+            reraise_interrupt(error)
+            self._was_cancelled |= isinstance(error, ClosedError)
             _log.warning(
                 "Transaction %s is %s, but finishing it at resource %r failed: %s",
                 self.id,

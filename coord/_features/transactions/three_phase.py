@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Sequence
+from contextlib import ExitStack
 from datetime import timedelta
 from functools import partial
 from types import TracebackType
@@ -17,16 +18,18 @@ from coord._durations import in_seconds
 from coord._features.calls.caller import Caller
 from coord._features.register import check_frames
 from coord._features.transactions.commit_hooks import run_commit_hooks
+from coord._features.transactions.interruption import RESOLVE_SECONDS, Interruption, warn_about_unfinished
 from coord._features.transactions.ledger import ledger_of
 from coord._features.transactions.participants.adapt import adapt
 from coord._features.transactions.recovery import Branch, check_name
 from coord._features.transactions.registry import Transactions, is_registered
 from coord._features.transactions.three_phase_participant import branch_id, is_retryable, require_recoverable
 from coord._member.replica import Replica
-from coord._platform.interrupts import reraise_interrupt
 from coord._platform.logs import Log, clean_up
 from coord._platform.strings import plain
+from coord._platform.threads import Waiter
 from coord.errors import (
+    ClosedError,
     ConfigurationError,
     HeuristicMixed,
     QuotaExceeded,
@@ -88,6 +91,11 @@ class ThreePhaseTransaction:
         self._done = False
         #: ABORT, COMMIT; or YES: this member has voted, and the outcome is not known.
         self._state = ABORT
+        #: Receives the outcome and its reason, once the protocol has started.
+        self._decision: Waiter | None = None
+        self._interruption = Interruption()
+        #: The branches whose commit or rollback has started, and whether it has succeeded.
+        self._finished: dict[Branch, bool] = {}
 
     def enlist(self, resource: T, *, name: str) -> T:
         """Enlist a resource, as in `DistributedTransaction.enlist`. The resource must support prepared transactions,
@@ -139,10 +147,12 @@ class ThreePhaseTransaction:
         self._check_open()
         try:
             reason = self._decide()
+            self._finish_branches()  # not left to `_end`, which an interrupt could skip at its very start
         except HeuristicMixed:
             raise
-        except Exception as error:
-            reraise_interrupt(error)
+        except BaseException as error:
+            if self._interruption.postpone(error) or not isinstance(error, Exception):
+                return  # `_end` raises it
             if self._state == ABORT:
                 raise TransactionAborted(str(error).partition("; ")[0] or repr(error), is_retryable(error)) from error
             raise TransactionInDoubt(self.id, why=repr(error)) from error
@@ -188,6 +198,7 @@ class ThreePhaseTransaction:
                 "protocol version 2"
             )
         commits, started, decision = self._registers.start().commits, loop.waiter(), loop.waiter()
+        self._decision = decision
         if len(commits.records) >= RECORDS_MAX:
             raise QuotaExceeded(
                 f"{RECORDS_MAX} transactions are waiting for participants that are unreachable and have not been "
@@ -213,7 +224,13 @@ class ThreePhaseTransaction:
             raise
         self._state = YES
         loop.post(partial(commits.vote, self.id, tuple(branch.key for branch in self._branches)))
-        if decision.wait(deadline - loop.clock()) and decision.answer[0] in (COMMIT, ABORT):
+        return self._await_decision(deadline - loop.clock())
+
+    def _await_decision(self, seconds: float) -> str:
+        """Wait for the participants' decision, and return the reason if the transaction aborts."""
+        decision = self._decision
+        # An interrupted wait may have consumed the wake-up.
+        if decision and (decision.answer or decision.wait(seconds)) and decision.answer[0] in (COMMIT, ABORT):
             self._state = decision.answer[0]
             return str(decision.answer[1])
         return ""
@@ -229,15 +246,49 @@ class ThreePhaseTransaction:
         return {numbers[name]: encode_value(work) if work else b"" for name, work in self._work.items()}
 
     def _end(self) -> None:
-        self._done, committed = True, self._state == COMMIT
+        self._done = True
+        try:
+            with ExitStack() as cleanup:  # an interrupt in one step must not leak the other connections
+                for branch in reversed(self._branches):
+                    cleanup.callback(self._interruption.run, partial(clean_up, _log, partial(self._release, branch)))
+                cleanup.callback(self._count)
+                if self._interruption.error is None:
+                    self._interruption.run(self._finish_branches)
+                if self._interruption.error is not None:
+                    self._interruption.run(self._finish_interrupted)
+            if self._state == COMMIT:
+                self._interruption.run(partial(run_commit_hooks, [branch.participant for branch in self._branches]))
+        finally:
+            self._interruption.reraise()
+
+    def _count(self) -> None:
         ledger_of(self._caller).count("in_doubt" if self._state == YES else self._state.decode())
-        finish = [] if self._state == YES else [partial(self._finish, branch) for branch in self._branches]
-        release = [partial(branch.participant.release, committed) for branch in self._branches]
-        clean_up(_log, *finish, *release)
-        if committed:
-            run_commit_hooks([branch.participant for branch in self._branches])
+
+    def _release(self, branch: Branch) -> None:
+        branch.participant.release(self._state == COMMIT)
+
+    def _finish_interrupted(self) -> None:
+        try:
+            if self._state == YES:
+                self._await_decision(RESOLVE_SECONDS)
+            self._finished = {branch: True for branch, is_done in self._finished.items() if is_done}
+            self._finish_branches()
+        finally:
+            if self._decision is not None:
+                warn_about_unfinished(self.id, [one.name for one in self._branches if not self._finished.get(one)])
+
+    def _finish_branches(self) -> None:
+        for branch in self._branches:
+            if self._state != YES and branch not in self._finished:
+                self._finished[branch] = False
+                clean_up(_log, partial(self._finish, branch))
 
     def _finish(self, branch: Branch) -> None:
-        (branch.participant.tpc_commit if self._state == COMMIT else branch.participant.tpc_rollback)()
+        finish = branch.participant.tpc_commit if self._state == COMMIT else branch.participant.tpc_rollback
+        try:
+            finish()
+        except ClosedError:
+            finish()  # a closing event loop has cancelled the call, but still runs later calls
+        self._finished[branch] = True
         if (paxos := self._registers.paxos) is not None:
             self._loop.post(partial(paxos.commits.finished, self.id, (branch.key,)))

@@ -149,8 +149,6 @@ async def test_cancellation_during_each_database_call(app, driver, mode, shutdow
         if next(calls) <= target:
             break
         assert task.cancelled()
-        while shutdown and tx.id and (await app.here.transactions.in_doubt() or app.server.prepared()):
-            await app.here.transactions.resolve(tx.id)
         assert (await app.here.transactions.in_doubt(), app.server.prepared()) == ([], [])
         outcomes.add(app.has(key))
     assert (task.result(), app.has(key), outcomes) == (None, True, {False, True})

@@ -8,7 +8,7 @@ from contextlib import AbstractContextManager
 from typing import Any
 
 #: libpq's transaction states.
-IDLE, IN_TRANSACTION, FAILED = 0, 2, 3
+IDLE, ACTIVE, IN_TRANSACTION, FAILED = 0, 1, 2, 3
 #: The server function that warns when a wait for a synchronous standby is cancelled. Unlike the text of the warning,
 #: its name does not depend on `lc_messages`.
 STANDBY_WAIT = "SyncRepWaitForLSN"
@@ -53,6 +53,9 @@ class PostgresDriver(ABC):
         A usable connection can run statements and confirm their results.
         """
         return ""
+
+    def drain(self) -> None:  # noqa: B027 - most libraries never leave a statement running
+        """Wait briefly for a statement that an interrupt has left running, and discard its result."""
 
     @abstractmethod
     def begin(self, gid: str) -> None:

@@ -90,6 +90,7 @@ class PostgresTransaction(ABC):
     def tpc_rollback(self, xid: Xid | None = None) -> None:
         unchecked, self._unchecked = self._unchecked, False
         try:
+            self._driver.drain()
             if unchecked and self._has_ended():
                 raise ended_early(self._xid, _ENDED_BY)
         finally:

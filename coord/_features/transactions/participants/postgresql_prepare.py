@@ -85,6 +85,7 @@ class Prepared(PostgresTransaction):
             )
 
     def tpc_commit(self, xid: Xid | None = None) -> None:
+        self._driver.drain()
         if xid is None and not self._may_be_prepared:
             super().tpc_commit()
         else:

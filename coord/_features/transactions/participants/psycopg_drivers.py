@@ -8,12 +8,15 @@ failed or that another connection will finish.
 from __future__ import annotations
 
 import sys
+import time
 from abc import abstractmethod
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Any
 
+from coord._features.transactions.interruption import RESOLVE_SECONDS
 from coord._features.transactions.participants.driver import (
+    ACTIVE,
     FAILED,
     IN_TRANSACTION,
     STANDBY_WAIT,
@@ -21,6 +24,10 @@ from coord._features.transactions.participants.driver import (
     PostgresDriver,
     Rows,
 )
+from coord._features.transactions.participants.driver_errors import sqlstate
+from coord._platform.clock import clock
+
+_POLL_SECONDS = 0.005
 
 
 def psycopg_driver(connection: Any, wait: Await | None = None) -> PostgresDriver:
@@ -64,12 +71,16 @@ class _Psycopg(PostgresDriver):
         return [tuple(value.decode() if isinstance(value, bytes) else value for value in row) for row in rows]
 
     def release(self) -> None:
-        started, self._started = self._started, False
-        if started and not self.closed:
+        if self._started and not self.closed:
             try:
                 self._roll_back()
+            except self.connection.ProgrammingError as error:
+                if sqlstate(error):
+                    raise
+                self._wait(self.connection.rollback())  # an interrupted call has already ended two-phase mode
             finally:
                 self._set_autocommit(self._was_autocommit)
+        self._started = False  # last, so that an interrupted call can be repeated
 
     def transact(self, *statements: str) -> Rows:
         before = self.connection.autocommit
@@ -116,6 +127,19 @@ class _Psycopg3(_Psycopg):
                 "Enter and leave pipeline() inside the transaction's block."
             )
         return ""
+
+    def drain(self) -> None:
+        # psycopg does this itself only after KeyboardInterrupt and, in recent versions, SystemExit.
+        pgconn = self.connection.pgconn
+        if pgconn.transaction_status != ACTIVE or self.obstacle:
+            return
+        deadline = clock() + RESOLVE_SECONDS
+        while pgconn.transaction_status == ACTIVE and clock() < deadline:
+            pgconn.consume_input()
+            if pgconn.is_busy():
+                time.sleep(_POLL_SECONDS)
+            else:
+                pgconn.get_result()
 
     def end(self, *statements: str) -> None:
         self._send("; ".join(statements))

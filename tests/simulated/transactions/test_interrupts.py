@@ -1,0 +1,110 @@
+"""An interrupted commit finishes its branches according to the group's decision, without the help of recovery."""
+
+from __future__ import annotations
+
+import sys
+from unittest.mock import Mock
+
+import pytest
+
+import coord
+from coord._features.transactions.interruption import RESOLVE_SECONDS
+from coord._platform import logs
+from coord.testing import Group
+from coord.testing.participants import HookedParticipant
+from support.simulated_databases import Database
+from support.waiting import MAX_WAIT
+
+pytestmark = pytest.mark.quick
+
+protocols = pytest.mark.parametrize("protocol", ["2pc", "3pc"])
+#: This step is the wait for the group's decision.
+WAIT = "wait"
+
+
+@pytest.fixture
+def group(monkeypatch):
+    monkeypatch.setattr(logs, "REPEAT_SECONDS", 0)
+    with Group(virtual=True) as group:
+        group["a"].register("seats").get(timeout=60)
+        yield group
+
+
+def ctrl_c():
+    raise KeyboardInterrupt
+
+
+def begin(group, protocol, step, act=ctrl_c):
+    """Return a transaction and its two databases. `act` is called once, at `step` of the first database."""
+    node = group["a"]
+    databases = [Database("one", "1", protocol == "marker"), Database("two", "2", False)]
+    acts = [act]
+    tx = node.transaction(protocol="3pc", participants=["b", "c"]) if protocol == "3pc" else node.transaction()
+
+    def hook(now):
+        if now == step and acts:
+            acts.pop()()
+        elif now == "after tpc_prepare" and step == WAIT:
+            group.after(1e-6, act)
+
+    for database in databases:
+        if protocol == "3pc":
+            node.transactions.register(database.name, connect=Mock(["__call__"], side_effect=ConnectionError))
+        connection = database.connect()
+        tx.enlist(HookedParticipant(connection, hook) if database.name == "one" else connection, name=database.name)
+        connection.rows.add("row")
+    if protocol != "3pc":
+        tx.put("k", 1)
+    return tx, databases
+
+
+def has_logged(caplog, tx):
+    logs.flush(MAX_WAIT)
+    return f"Transaction {tx.id} was interrupted" in caplog.text
+
+
+@pytest.mark.parametrize("protocol", ["2pc", "marker", "3pc"])
+@pytest.mark.parametrize("step", ["after tpc_prepare", WAIT, "before tpc_commit", "after tpc_commit", "before release"])
+def test_an_interrupt_leaves_nothing_behind(group, protocol, step, caplog):
+    tx, (one, two) = begin(group, protocol, step)
+    with pytest.raises(KeyboardInterrupt):
+        tx.commit()
+    assert (one.prepared, two.prepared, one.rows, has_logged(caplog, tx)) == ({}, {}, two.rows, False)
+    if protocol != "3pc":
+        group.kill("a")
+        assert group["b"].transactions.in_doubt(timeout=60) == []
+        assert bool(group["b"].config.get("k", linearizable=True)) == bool(one.rows)
+
+
+@protocols
+def test_a_call_that_the_event_loop_has_cancelled_is_repeated(group, protocol):
+    tx, (one, _) = begin(group, protocol, "before tpc_commit", Mock(side_effect=coord.ClosedError("cancelled")))
+    tx.commit()
+    assert one.rows
+
+
+@protocols
+@pytest.mark.parametrize("is_repeated", [False, True])
+def test_without_a_decision_the_branches_stay_and_the_id_is_logged(group, protocol, is_repeated, caplog):
+    def act():
+        group.partition(["a"])
+        if is_repeated:
+            group.after(0.1, sys.exit)
+        ctrl_c()
+
+    tx, databases = begin(group, protocol, WAIT, act)
+    started_at = group.now
+    with pytest.raises(SystemExit if is_repeated else KeyboardInterrupt):
+        tx.commit()
+    assert group.now - started_at == pytest.approx(0.1 if is_repeated else RESOLVE_SECONDS, abs=0.05)
+    assert all(database.prepared for database in databases)
+    assert has_logged(caplog, tx)
+
+
+def test_an_interrupted_best_effort_commit_is_not_repeated_and_does_not_replace_the_interrupt(group):
+    tx, _ = begin(group, "2pc", None)
+    mail = Mock(["commit", "rollback"], **{"commit.side_effect": KeyboardInterrupt})
+    tx.enlist(mail, name="mail", mode="best effort")
+    with pytest.raises(KeyboardInterrupt):
+        tx.commit()
+    assert [call[0] for call in mail.method_calls] == ["commit", "rollback"]

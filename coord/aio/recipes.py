@@ -10,6 +10,7 @@ from typing import Any
 
 from coord._features.recipes import barrier, counter, party
 from coord._features.usage import guesses
+from coord._features.usage.misuse import DEFAULT_TIMEOUT
 from coord.aio.bridge import Bridge
 from coord.aio.subscription import AsyncFeed, Subscription
 from coord.errors import CoordError, OutcomeUnknown
@@ -83,8 +84,11 @@ class Barrier:
         """Remove the barrier, which releases all waiters. Returns False if it did not exist."""
         return await self._bridge.request(self.sync.remove, timeout)
 
-    async def wait(self, timeout: float | timedelta | None = None) -> bool:
-        """Wait until the barrier is removed. Returns False after `timeout` seconds; -1 waits forever."""
+    async def wait(self, timeout: float | timedelta | None = DEFAULT_TIMEOUT) -> bool:
+        """Wait for the barrier to be removed. Returns False after `timeout` seconds (-1 waits forever).
+
+        Without a timeout, the call returns False after `default_timeout` (10 s), and logs a warning once.
+        """
         return await self._bridge.wait(partial(self.sync.wait, timeout))
 
 
@@ -103,18 +107,21 @@ class DoubleBarrier:
     def count(self) -> int:
         return self.sync.count
 
-    async def enter(self, timeout: float | timedelta | None = None) -> bool:
-        """Wait until `count` participants have arrived. Returns False after `timeout` seconds (-1 waits forever).
+    async def enter(self, timeout: float | timedelta | None = DEFAULT_TIMEOUT) -> bool:
+        """Wait for `count` participants to arrive. Returns False after `timeout` seconds (-1 waits forever).
+
+        Without a timeout, the call returns False after `default_timeout` (10 s), and logs a warning once.
 
         If the task is cancelled, this participant withdraws, or leaves the round if the round has just started.
         """
         return await self._bridge.wait(partial(self.sync.enter, timeout), partial(_leave_now, self.sync.leave))
 
-    async def leave(self, timeout: float | timedelta | None = None) -> bool:
+    async def leave(self, timeout: float | timedelta | None = DEFAULT_TIMEOUT) -> bool:
         """Leave the barrier, and wait until all other participants have left.
 
-        Returns False after `timeout` seconds (-1 waits forever). If the task is cancelled, this participant leaves in
-        the background.
+        Returns False after `timeout` seconds (-1 waits forever). Without a timeout, the call returns False after
+        `default_timeout` (10 s), and logs a warning once. If the task is cancelled, this participant leaves in the
+        background.
         """
         return await self._bridge.wait(partial(self.sync.leave, timeout), _nothing)
 

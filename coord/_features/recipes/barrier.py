@@ -17,6 +17,7 @@ from coord._features.config.config_map import ConfigMap
 from coord._features.recipes.reconciler import Command, Reconciler, deadline_of, seconds_left
 from coord._features.running.enclosing import full_timeouts
 from coord._features.usage.arguments import NAME_BYTES_MAX, check_name
+from coord._features.usage.misuse import DEFAULT_TIMEOUT, call_barrier_wait
 from coord._platform.statements import InterruptSafeCondition
 from coord._platform.threads import copy_error
 from coord.errors import AlreadyHeld, ConfigurationError, Conflict, NotHeld, OutcomeUnknown, Unavailable
@@ -69,12 +70,18 @@ class Barrier:
         """
         return self._config.delete(self._key, timeout=timeout)
 
-    def wait(self, timeout: float | timedelta | None = None) -> bool:
-        """Block until the barrier is removed, and return True. A removal counts even if the barrier is then recreated.
+    def wait(self, timeout: float | timedelta | None = DEFAULT_TIMEOUT) -> bool:
+        """Wait up to `timeout` seconds for the barrier to be removed, and return whether it was.
 
-        Returns True immediately if the barrier does not exist. Returns False after `timeout` seconds if it still exists
-        or the group is unreachable. A timeout of -1 waits forever.
+        Returns True immediately if the barrier does not exist. A removal counts even if the barrier is then recreated.
+        Returns False after the timeout if the barrier still exists or the group is unreachable.
+
+        timeout: -1 waits forever. None or no argument means `default_timeout` (10 s). If a call without the argument
+            returns False, coord logs a warning once.
         """
+        return call_barrier_wait(self._wait_within, timeout, "wait", self.name)
+
+    def _wait_within(self, timeout: float | timedelta | None) -> bool:
         started, timeout = self._caller.try_start(timeout)
         if not started:
             return False
@@ -151,8 +158,8 @@ class DoubleBarrier(Reconciler):
             self._condition = InterruptSafeCondition()
         self._reset()
 
-    def enter(self, timeout: float | timedelta | None = None) -> bool:
-        """Wait until `count` participants have arrived, and return True when the round starts.
+    def enter(self, timeout: float | timedelta | None = DEFAULT_TIMEOUT) -> bool:
+        """Wait up to `timeout` seconds for `count` participants to arrive, and return True when the round starts.
 
         Returns False if the round did not start within `timeout` seconds (-1 waits forever). In that case, no round
         includes this participant. Confirming this takes one more response from the group after the timeout. If none
@@ -162,7 +169,12 @@ class DoubleBarrier(Reconciler):
         Raises AlreadyHeld if this handle is already inside or entering, ConfigurationError if earlier participants use
         a different count, and QuotaExceeded at a limit. After an exception, this handle is inside only if it was before
         the call.
+
+        timeout: as in `Barrier.wait`, so the default is `default_timeout` (10 s).
         """
+        return call_barrier_wait(self._enter_within, timeout, "enter", self.name)
+
+    def _enter_within(self, timeout: float | timedelta | None) -> bool:
         started, timeout = self._caller.try_start(timeout)
         if not started:
             return False
@@ -193,14 +205,19 @@ class DoubleBarrier(Reconciler):
                 self._set_mode(loop, _LEAVING, unless=(_OUT,))
             raise
 
-    def leave(self, timeout: float | timedelta | None = None) -> bool:
+    def leave(self, timeout: float | timedelta | None = DEFAULT_TIMEOUT) -> bool:
         """Leave the round, and return True once all its participants have left or died.
 
         Returns False if some are still inside after `timeout` seconds (-1 waits forever). This participant has then
         left anyway, or will leave as soon as the group is reachable.
 
         Raises NotHeld if this handle is not inside.
+
+        timeout: as in `Barrier.wait`, so the default is `default_timeout` (10 s).
         """
+        return call_barrier_wait(self._leave_within, timeout, "leave", self.name)
+
+    def _leave_within(self, timeout: float | timedelta | None) -> bool:
         timeout, loop = self._caller.await_start(timeout), self._caller.running_loop()
         loop.check()
         deadline = deadline_of(self._caller, loop, timeout)

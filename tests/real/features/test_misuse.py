@@ -3,9 +3,11 @@
 import asyncio
 import functools
 import inspect
+import itertools
+import math
 import signal
 import sys
-from concurrent.futures import Future
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import asynccontextmanager, closing, contextmanager, suppress
 
 import pytest
@@ -14,6 +16,7 @@ import coord
 import coord.aio
 from coord._features.usage import misuse
 from coord._platform.warn_once import WarnOnce
+from coord.aio.bridge import bridge_of
 from support.node_group import STEADY
 from support.waiting import until
 
@@ -35,6 +38,11 @@ def here():
 def warnings(caplog, monkeypatch):
     monkeypatch.setattr(misuse, "_warned", WarnOnce())
     return lambda: [record.getMessage() for record in caplog.records if record.name == "coord.usage"]
+
+
+def deadline_of(caller, loop, timeout):
+    """Return a barrier's deadline as if the default timeout were zero."""
+    return math.inf if timeout == -1 else loop.clock()
 
 
 def logged(fn):
@@ -224,6 +232,31 @@ def test_a_mistake_warns_once(here, warnings, program, wrong):
 
     asyncio.run(main()) if inspect.iscoroutinefunction(program) else program(here, wrong)
     assert [MISTAKES[program] in text for text in warnings()] == ([True] if wrong else [])
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("method", ["wait", "enter", "leave"])
+def test_a_barrier_warns_if_a_call_without_a_timeout_runs_out(here, warnings, method, is_async, monkeypatch):
+    def call(*timeout):
+        async def main():
+            return await getattr(getattr(coord.aio, type(barrier).__name__)(bridge, barrier), method)(*timeout)
+
+        barrier = here.barrier("x") if method == "wait" else here.double_barrier(str(next(numbers)), 2)
+        if method == "leave":
+            with ThreadPoolExecutor() as pool:
+                pool.submit(here.double_barrier(barrier.name, 2).enter, -1)
+                assert barrier.enter(-1)
+        return runner.run_until_complete(main()) if is_async else getattr(barrier, method)(*timeout)
+
+    numbers = itertools.count()
+    bridge = bridge_of(coord.aio.Coordinator(here))
+    assert here.barrier("x").wait()
+    here.barrier("x").create()
+    monkeypatch.setattr("coord._features.recipes.barrier.deadline_of", deadline_of)
+    with closing(asyncio.new_event_loop()) as runner:
+        assert (call(0), call(None), warnings()) == (False, False, [])
+        assert (call(), call()) == (False, False)
+    assert [text.startswith(f"{method}() of barrier") for text in warnings()] == [True]
 
 
 @pytest.mark.parametrize("method", ["keys", "items", "values", "entries", "delete_prefix", "watch"])

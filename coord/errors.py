@@ -27,6 +27,8 @@ class ErrorKind:
     COMPACTED = "compacted"
     #: A Conflict because a key is not at the expected revision. A retry with the current revision may succeed.
     COMPARISON_FAILED = "comparison_failed"
+    #: A ClosedError or LeadershipLost that ends the iteration of a leader or shard function. It is never sent.
+    ITERATION_STOPPED = "iteration_stopped"
     #: An OutcomeUnknown because a triggered run has started, but has not ended within the timeout.
     STILL_RUNNING = "still_running"
     #: A QuotaExceeded because the group has rejected a value that exceeds its `max_value_bytes`.

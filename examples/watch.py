@@ -15,6 +15,7 @@ def main() -> None:
         here.config["limits/requests"] = 100
 
         # The callback runs on its own thread. It receives the current values first, and then every change.
+        # With retry=True, a watch that meets an outage opens when the group is back, instead of raising an error.
         seen = threading.Event()
 
         def apply(event: coord.Event) -> None:
@@ -22,7 +23,7 @@ def main() -> None:
             if event.value == 250:
                 seen.set()
 
-        with here.config.watch("limits/", callback=apply, conflate=False):
+        with here.config.watch("limits/", callback=apply, conflate=False, retry=True):
             here.config["limits/requests"] = 250
             here.config["unrelated"] = "not told"
             assert seen.wait(5)

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from coord._platform.threads import ReentrantEvent
@@ -25,6 +26,10 @@ class ObservedEvent(_Base):
         if is_set := super().is_set():
             self.on_seen()
         return is_set
+
+    def peek(self) -> bool:
+        """Return whether the event is set, without calling `on_seen`."""
+        return super().is_set()
 
     def wait(self, timeout: float | None = None) -> bool:
         if self.on_block is not None and (timeout is None or timeout > 0) and not super().is_set():
@@ -61,6 +66,24 @@ class Flag:
     @property
     def has_event(self) -> bool:
         return (self.replacement or self._event) is not None
+
+    def peek(self) -> bool:
+        """Return whether the flag is set, or its event was set directly. The event does not report this check."""
+        event = self.replacement or self._event
+        if event is None or self.is_set:
+            return self.is_set
+        return event.peek() if isinstance(event, ObservedEvent) else event.is_set()
+
+    @contextmanager
+    def listening(self, listener: Callable[[], None]) -> Iterator[None]:
+        """Call `listener` if the existing event is set during the block. A wait in virtual time polls instead."""
+        event = self.replacement or self._event
+        listeners = event.listeners if isinstance(event, ReentrantEvent) else []
+        listeners.append(listener)
+        try:
+            yield
+        finally:
+            listeners.remove(listener)
 
     def set(self) -> None:
         self.is_set = True

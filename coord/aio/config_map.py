@@ -22,7 +22,7 @@ from coord._features.calls.config_writes import Entry
 from coord._features.calls.local_view import LocalView
 from coord._features.calls.remote_view import RemoteView, record_of
 from coord._features.config import config_map as maps
-from coord._features.config.watching import open_watch
+from coord._features.config.watching import check_retry, open_watch
 from coord._features.signatures import T
 from coord._features.usage import guesses, misuse
 from coord._platform.event_loops import TaskWaiter
@@ -227,17 +227,24 @@ class ConfigMap:
         callback: Callable[[Event], object] | None = None,
         exact: bool = False,
         on_end: Callable[[CoordError | None], object] | None = None,
+        retry: bool = False,
     ) -> Watch:
         """Watch the keys that start with `prefix`: `async for event in config.watch("db/")`.
 
         Iteration stops after `close` or `timeout`. If the watch ends for any other reason, iteration raises the error.
         `callback` and `on_end` may be coroutine functions.
+
+        With `retry=True`, awaiting or entering the watch during an outage logs a warning instead of raising
+        `Unavailable`, and the watch opens when the group is back. A watch with a callback that is created on an event
+        loop, and is neither awaited nor entered, always retries until it is closed.
         """
         if on_end is not None and prefix:
             commands.check_key(prefix)
         timeout = in_seconds(timeout)
+        if retry:
+            check_retry(callback, prefix, from_revision, timeout, exact)
         begin = partial(open_watch, self._bridge.caller, prefix, from_revision, initial, conflate, timeout, exact=exact)
-        return Watch(begin, self._bridge, prefix=prefix, timeout=timeout, callback=callback, on_end=on_end)
+        return Watch(begin, self._bridge, prefix=prefix, timeout=timeout, callback=callback, on_end=on_end, retry=retry)
 
     # -- internal
 

@@ -50,7 +50,7 @@ class Party:
         """Call `callback(members)` now and after each change. Changes during a call are reported together."""
         queued = self._bridge.callbacks.queued(callback, "watch", conflate=True)
         feed = AsyncFeed(self._bridge, partial(self.sync.watch, queued), queued.close)
-        feed.start()
+        feed.start("the watch of a party")
         return Subscription(feed)
 
     async def __aenter__(self) -> Party:

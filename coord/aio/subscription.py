@@ -2,26 +2,23 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections.abc import Awaitable, Callable, Generator
 from concurrent.futures import Future
-from typing import Any, Generic, Protocol, TypeVar
+from functools import partial
+from typing import Any, Generic, TypeVar
 
-from coord._platform.event_loops import outcome_of, running_event_loop
+from coord._features.config.retrying import C, Retry, is_outage
+from coord._platform.event_loops import outcome_of, running_event_loop, schedule_on_loop
 from coord._platform.logs import Log
+from coord._platform.threads import copy_error
 from coord.aio.bridge import Bridge
+from coord.errors import CoordError
 
 _log = Log("coord.config")
 
 
-class Closable(Protocol):
-    @property
-    def closed(self) -> bool: ...
-
-    def close(self) -> None: ...
-
-
-C = TypeVar("C", bound=Closable)
 SubscriptionT = TypeVar("SubscriptionT", bound="Subscription")
 
 
@@ -31,56 +28,127 @@ class AsyncFeed(Generic[C]):
     Opening may block, and `close` may be called before the source has been opened.
     """
 
-    def __init__(self, bridge: Bridge, open: Callable[[], C], on_close: Callable[[], None] | None = None) -> None:
-        self._bridge, self._open, self._on_close = bridge, open, on_close
+    def __init__(
+        self,
+        bridge: Bridge,
+        open: Callable[[], C],
+        on_close: Callable[[], None] = lambda: None,
+        on_open: Callable[[C], None] = lambda source: None,
+        on_unopened: Callable[[CoordError | None], None] = lambda error: None,
+    ) -> None:
+        """Create a feed.
+
+        on_open: receives the source that is kept. The result of a cancelled retry is closed instead.
+        on_unopened: is called if the feed ends without a source, and no caller receives an error.
+        """
+        self._bridge = bridge
+        self._open = open
+        self._on_close = on_close
+        self._on_open = on_open
+        self._on_unopened = on_unopened
         #: Keyed by process id, because a forked child does not have the thread that completes the parent's future.
-        self._openings: dict[int, Future[C]] = {}
+        self._openings: dict[int, Future[None]] = {}
+        self._subject = ""
+        #: An outage is retried even if a caller is waiting, as with `retry=True`.
+        self._always_retries = False
+        #: No caller would receive an error.
+        self._is_unattended = False
+        self._retry: Retry[C] | None = None
+        self._failure: CoordError | None = None
         self.source: C | None = None
         self.closed = False
 
-    def start(self) -> None:
+    def start(self, subject: str, *, retry: bool = False) -> None:
         """Open the underlying watch or observation. Used when the subscription has a callback.
 
-        On an event loop, it opens in the background and errors are logged. Otherwise this call blocks and
-        raises any error.
+        On an event loop, it opens in the background, where an outage is retried and other errors are logged. Otherwise
+        this call blocks and raises any error.
+
+        subject: names the subscription in the log.
+        retry: raise no error because of an outage.
         """
-        if running_event_loop() is None:
+        self._subject = subject
+        self._always_retries = retry
+        if (loop := running_event_loop()) is None:
             self._open_now()
         else:
-            self._begin().add_done_callback(_log_failure)
+            self._is_unattended = True
+            self._begin().add_done_callback(partial(self._report_failure, loop))
+
+    async def await_open(self) -> None:
+        """Wait until the source is open, or until an attempt has failed and `retry=True` has taken over."""
+        self._is_unattended = False
+        if self.source is not None and self._bridge.caller.is_deferred and not self._always_retries:
+            await self._bridge.running_loop()  # in a forked child, resumes the source or raises ForkedError
+        while self.source is None:
+            if self._failure is not None:
+                raise copy_error(self._failure)
+            if self._retry is not None:
+                if self._always_retries or not self._retry.cancel():
+                    return
+                self._retry = None  # this caller gets the result of one more attempt
+            await outcome_of(self._begin())
 
     async def opened(self) -> C:
-        if self.source is None:
-            return await outcome_of(self._begin())
-        if self._bridge.caller.is_deferred:
-            await self._bridge.running_loop()  # in a forked child, resumes the source or raises ForkedError
+        """Return the source of a subscription without a callback."""
+        await self.await_open()
+        assert self.source is not None
         return self.source
 
     def close(self) -> None:
         self.closed = True
+        if self._retry is not None and self._retry.cancel():
+            self._on_unopened(None)
         if self.source is not None:
             self.source.close()
-        if self._on_close is not None:
-            self._on_close()
+        self._on_close()
 
-    def _begin(self) -> Future[C]:
+    def _begin(self) -> Future[None]:
         opening = self._openings.get(os.getpid())
         # The cause of a failure may be temporary, so the next read tries again.
-        if opening is None or (opening.done() and opening.exception() is not None):
+        if opening is None or opening.done():
             opening = self._openings[os.getpid()] = self._bridge.submit(self._open_now)
         return opening
 
-    def _open_now(self) -> C:
-        self._bridge.caller.await_start(-1)  # a callback gets no second attempt
-        source = self.source = self._open()
+    def _open_now(self) -> None:
+        if self.source is not None or self._retry is not None:
+            return  # the previous attempt has just ended
+        try:
+            # Without retries, a callback gets no second attempt.
+            self._bridge.caller.await_start(None if self._always_retries else -1)
+            source = self._open()
+        except CoordError as error:
+            if not is_outage(error) or not (self._always_retries or self._is_unattended):
+                raise
+            retry = self._retry = Retry(self._bridge.caller, self._subject, self._open, self._keep, self._fail)
+            retry.begin(error)
+            if self.closed:
+                self.close()
+        else:
+            self._keep(source)
+
+    def _keep(self, source: C) -> None:
+        self._on_open(source)
+        self.source = source
         if self.closed:
             source.close()
-        return source
 
+    def _fail(self, error: CoordError) -> None:
+        self._failure = error
+        self.close()
+        self._on_unopened(error)
 
-def _log_failure(opening: Future[Any]) -> None:
-    if (error := opening.exception()) is not None:
+    def _report_failure(self, loop: asyncio.AbstractEventLoop, opening: Future[None]) -> None:
+        if (error := opening.exception()) is None:
+            return
         _log.error("A watch or observation could not be opened, so its callback will not be called: %s", error)
+        if self._always_retries and isinstance(error, CoordError):
+            # On the event loop, because the task that has created the subscription may be about to await it.
+            schedule_on_loop(loop, partial(self._fail_if_unattended, error))
+
+    def _fail_if_unattended(self, error: CoordError) -> None:
+        if self._is_unattended:
+            self._fail(error)
 
 
 class Subscription:
@@ -103,7 +171,7 @@ class Subscription:
         self._feed.close()
 
     def __await__(self: SubscriptionT) -> Generator[Any, None, SubscriptionT]:
-        return self._await_or_close(self._feed.opened).__await__()
+        return self._await_or_close(self._await_open).__await__()
 
     async def __aenter__(self: SubscriptionT) -> SubscriptionT:
         return await self._await_or_close(self._await_ready)
@@ -116,8 +184,11 @@ class Subscription:
             raise
         return self
 
+    async def _await_open(self) -> None:
+        await self._feed.await_open()
+
     async def _await_ready(self) -> None:
-        await self._feed.opened()
+        await self._await_open()
 
     async def __aexit__(self, *exception: object) -> None:
         self.close()

@@ -17,6 +17,8 @@ from typing import Any
 from coord._client import watches
 from coord._client.watches import Event
 from coord._features.calls.local_view import LocalView
+from coord._features.config.retrying import suggesting_retry
+from coord._features.config.watching import describe_watch
 from coord._platform.callbacks import check_callable, is_async
 from coord._platform.event_loops import TaskWaiter
 from coord._platform.logs import Log
@@ -47,6 +49,7 @@ class Watch(Subscription):
         timeout: float | None = None,
         callback: Callable[[Event], object] | None = None,
         on_end: Callable[[CoordError | None], object] | None = None,
+        retry: bool = False,
     ) -> None:
         """Create a watch. Applications should call `ConfigMap.watch` instead.
 
@@ -56,13 +59,19 @@ class Watch(Subscription):
             if fn is not None:
                 check_callable(fn, what)
         self.prefix = prefix
+        self._caller = bridge_of(of).caller
         self._timeout = float("inf") if timeout is None else timeout
         self._delivery = _Delivery(bridge_of(of), begin, callback, on_end)
         super().__init__(self._delivery.feed)
         if callback is None:
             weakref.finalize(self, self._feed.close).atexit = False
         else:
-            self._feed.start()
+            with suggesting_retry(self._caller):
+                self._feed.start(describe_watch(prefix), retry=retry)
+
+    async def _await_open(self) -> None:
+        with suggesting_retry(self._caller):
+            await super()._await_open()
 
     async def _await_ready(self) -> None:
         await super()._await_ready()
@@ -105,8 +114,10 @@ class _Delivery:
         callback: Callable[[Event], object] | None,
         on_end: Callable[[CoordError | None], object] | None,
     ) -> None:
-        self._bridge, self._begin, self.callback, self._on_end = bridge, begin, callback, on_end
-        self.feed = AsyncFeed(bridge, self._open, self._wake_readers)
+        self._bridge = bridge
+        self.callback = callback
+        self._on_end = on_end
+        self.feed = AsyncFeed(bridge, partial(begin, self._notify), self._wake_readers, self._on_open, self._ended)
         self.readers: set[TaskWaiter] = set()
         self._pump = Pump(bridge.callbacks, self._take, self._has_calls, "watch")
         self._watch: watches.Watch | None = None
@@ -117,7 +128,7 @@ class _Delivery:
 
     async def catch_up(self) -> bool:
         """Wait until the callback has handled the existing keys. Returns False after `default_timeout`."""
-        if self.feed.closed:
+        if self.feed.closed or self._watch is None:
             return True
         waiter = TaskWaiter()
         self.readers.add(waiter)
@@ -128,16 +139,14 @@ class _Delivery:
         finally:
             self.readers.discard(waiter)
 
-    def _open(self) -> watches.Watch:
-        watch = self._begin(self._notify)
+    def _on_open(self, watch: watches.Watch) -> None:
         if isinstance(view := self._bridge.caller.view, LocalView):
             self._opened_at = view.copy.machine.applied_index
         self._watch = watch
         watch.drains = self.callback is not None
-        if (on_end := self._on_end) is not None:
-            watch.when_over(partial(self._ended, on_end))
+        if self._on_end is not None:
+            watch.when_over(self._ended)
         self._notify(watch)
-        return watch
 
     def _notify(self, watch: object) -> None:
         if self.callback is None:
@@ -149,9 +158,10 @@ class _Delivery:
         for reader in list(self.readers):
             reader.done(None)
 
-    def _ended(self, on_end: Callable[[CoordError | None], object], error: CoordError | None) -> None:
-        self._last.append(partial(self._invoke, on_end, error))
-        self._pump.wake()
+    def _ended(self, error: CoordError | None) -> None:
+        if self._on_end is not None:
+            self._last.append(partial(self._invoke, self._on_end, error))
+            self._pump.wake()
 
     def _has_calls(self) -> bool:
         return bool(self._last) or (self._watch is not None and watches.has_unread_changes(self._watch))

@@ -325,6 +325,8 @@ class VirtualLoop(Loop):
         for call in process.calls:
             call()
         process.calls.clear()
+        while self.at_end:
+            self.at_end.pop(0)()
         for executor in [self.dispatcher, *self._executors]:
             executor.close()
 

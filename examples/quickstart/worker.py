@@ -34,13 +34,14 @@ def flag_changed(event):
     log.info("sees %s = %s", event.key, event.value)
 
 
-watch = None
+is_started = False
 with suppress(KeyboardInterrupt):
+    here.config.watch("flags/", callback=flag_changed, retry=True)
     while True:
         try:
-            if watch is None:
+            if not is_started:
                 here.start()
-                watch = here.config.watch("flags/", callback=flag_changed)
+                is_started = True
             if not here.config.get("flags/paused"):
                 write_invoice()
         except coord.PermanentError:  # such as a wrong password

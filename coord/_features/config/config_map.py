@@ -28,6 +28,7 @@ from coord._features.calls.config_writes import (
     put_arguments,
     renew_arguments,
 )
+from coord._features.config.retrying import suggesting_retry
 from coord._features.config.watching import watch_keys
 from coord._features.locks.hold import Hold, requirement
 from coord._features.locks.lock import Lock, abandon
@@ -420,6 +421,7 @@ class ConfigMap(MutableMapping[str, Any]):
         callback: Callable[[Event], object] | None = None,
         exact: bool = False,
         on_end: Callable[[CoordError | None], object] | None = None,
+        retry: bool = False,
     ) -> Watch:
         """Watch the keys that start with `prefix`. Returns an iterator of events in revision order, without gaps.
 
@@ -437,18 +439,25 @@ class ConfigMap(MutableMapping[str, Any]):
         on_end: called once on the callback thread when the watch has ended, after the last `callback`. It receives
             None after `close`, or when a watch without a `callback` is garbage-collected. Otherwise it receives the
             error, such as `Compacted` or `ClosedError`. It is not called if `watch` itself raises.
+        retry: if the group is unavailable, log a warning and return instead of raising `Unavailable`. The watch then
+            opens when the group is back, and passes a later permanent error to `on_end`. It needs a `callback`.
+
+        In a leader or shard function, an iteration without a `timeout` ends once `stopping` is set and no change is
+        pending. It raises `ClosedError` at a stop, and `LeadershipLost` otherwise. That error is not a failure.
         """
-        return watch_keys(
-            self._caller,
-            prefix,
-            from_revision=from_revision,
-            initial=initial,
-            conflate=conflate,
-            timeout=in_seconds(timeout),
-            callback=callback,
-            exact=exact,
-            on_end=on_end,
-        )
+        with suggesting_retry(self._caller):
+            return watch_keys(
+                self._caller,
+                prefix,
+                from_revision=from_revision,
+                initial=initial,
+                conflate=conflate,
+                timeout=in_seconds(timeout),
+                callback=callback,
+                exact=exact,
+                on_end=on_end,
+                retry=retry,
+            )
 
     # -- internal
 

@@ -19,7 +19,8 @@ from coord._consensus.machine import commands
 from coord._consensus.machine.records import KeyChange
 from coord._consensus.machine.values import decode_value
 from coord._features.calls.caller import Caller
-from coord._features.locks.closing import wait_for_update
+from coord._features.config.retrying import Retry, is_outage
+from coord._features.locks.iterations import Iteration
 from coord._features.usage import misuse
 from coord._platform import forks
 from coord._platform.callbacks import check_ignored, check_sync
@@ -53,6 +54,7 @@ class _WatchSource:
 
     def __init__(self, caller: Caller, callback: Callable[[Event], object] | None) -> None:
         self._caller, self._callback = caller, callback
+        self._iteration = Iteration(caller)
         #: None in a forked child, until it has attached.
         self._loop: Loop | None = caller.running_loop()
         self._view: GroupView = caller.view
@@ -73,10 +75,8 @@ class _WatchSource:
         exact: bool,
     ) -> Watch:
         prefix = plain(prefix)
-        _check_arguments(prefix, from_revision, timeout)
-        if exact:
-            commands.check_key(prefix)
-        else:
+        _check_arguments(prefix, from_revision, timeout, exact)
+        if not exact:
             misuse.check_glob(prefix)
         watch = Watch(
             prefix,
@@ -99,11 +99,7 @@ class _WatchSource:
         return watch
 
     def run(self, task: Task) -> None:
-        """Run `task` on the callback thread, or on this thread if there is no callback thread."""
-        if (loop := self._loop) is None:
-            attempt(task)
-        else:
-            loop.dispatcher.run(task)
+        _run_callback(self._loop, task)
 
     def deliver_soon(self, watch: Watch) -> None:
         self.run(partial(self._deliver, watch))
@@ -156,7 +152,7 @@ class _WatchSource:
         started, left = self._caller.try_start(-1 if seconds is None else max(0.0, seconds))
         if not started:
             return False
-        return wait_for_update(self._caller, waits, predicate, None if seconds is None else left)
+        return self._iteration.wait(waits, predicate, None if seconds is None else left)
 
     def _ends_at_stop(self) -> bool:
         return (watch := self._find()) is not None and not watch.is_over
@@ -176,7 +172,7 @@ class _WatchSource:
             # Otherwise the callback would fork again in this child, and in each of its children.
             self._position = ForkedError("This watch cannot continue in a child process that its callback forked.")
         resumes = self._callback is not None and not isinstance(self._position, CoordError)
-        self._caller.when_started(partial(self._resume, watch), f"the watch on {watch.prefix!r}" if resumes else "")
+        self._caller.when_started(partial(self._resume, watch), describe_watch(watch.prefix) if resumes else "")
 
     def _resume(self, watch: Watch, loop: Loop) -> None:
         view = self._caller.view
@@ -195,18 +191,102 @@ class _WatchSource:
         watch.abort(error)
 
 
+class _RetryingSource:
+    """Stands behind the watch that `retry=True` returns, which has no events of its own.
+
+    Each attempt opens another watch, because a subscription that has timed out may still receive some of the keys. Only
+    the watch of the successful attempt reaches the callback.
+    """
+
+    def __init__(self, caller: Caller, callback: Callable[[Event], object]) -> None:
+        self._caller = caller
+        self._callback = callback
+        self._opened: Watch | None = None
+
+    def open(
+        self, prefix: str, from_revision: int | None, initial: bool, conflate: bool, timeout: float | None, exact: bool
+    ) -> Watch:
+        def attempt_open() -> Watch:
+            source = _WatchSource(self._caller, self._callback)
+            notify = partial(self._notify, source)
+            return source.open(prefix, from_revision, initial, conflate, timeout, notify, exact)
+
+        self._retry = Retry(self._caller, describe_watch(prefix), attempt_open, self._on_open, self._end)
+        self._handle = Watch(
+            plain(prefix),
+            exact=exact,
+            conflate=conflate,
+            timeout=timeout,
+            decode=lambda event: event,
+            notify=None,
+            on_close=self._close,
+        )
+        try:
+            self._on_open(attempt_open())
+        except CoordError as error:
+            if not is_outage(error):
+                raise
+            self._retry.begin(error)
+        return self._handle
+
+    def run(self, task: Task) -> None:
+        _run_callback(self._caller.loop if self._caller.has_started else None, task)
+
+    def _notify(self, source: _WatchSource, watch: Watch) -> None:
+        if watch is self._opened:
+            source.deliver_soon(watch)
+
+    def _on_open(self, watch: Watch) -> None:
+        self._opened = watch
+        watch.when_over(self._end)
+        if self._handle.closed:
+            watch.close()
+        watch.notify_again()
+
+    def _end(self, error: CoordError | None) -> None:
+        if error is not None:
+            self._handle.end(error)
+        self._handle.close()
+
+    def _close(self, handle: Watch) -> None:
+        self._retry.cancel()
+        if self._opened is not None:
+            self._opened.close()
+
+
+def _run_callback(loop: Loop | None, task: Task) -> None:
+    """Run `task` on the callback thread, or on this thread if there is no callback thread."""
+    if loop is None:
+        attempt(task)
+    else:
+        loop.dispatcher.run(task)
+
+
 def _has_backlog(dispatcher: Dispatcher, watch: Watch) -> bool:
     # A watch has only one task at a time, so its own later events are not in the dispatcher's queue.
     return dispatcher.has_backlog() or has_unread_changes(watch)
 
 
-def _check_arguments(prefix: object, from_revision: object, timeout: object) -> None:
+def _check_arguments(prefix: object, from_revision: object, timeout: object, exact: bool) -> None:
     if not isinstance(prefix, str):
         raise TypeError(f"prefix={prefix!r} is invalid. Pass a str.")
     if from_revision is not None and (type(from_revision) is not int or not 1 <= from_revision <= commands.SIGNED_MAX):
         raise ValueError(f"from_revision={from_revision!r} is invalid. Pass a revision from 1 to 2**63 - 1.")
     if timeout is not None and (not isinstance(timeout, Real) or math.isnan(timeout)):
         raise ValueError(f"timeout={timeout!r} is invalid. Pass a number of seconds, or None for no limit.")
+    if exact:
+        commands.check_key(prefix)
+
+
+def check_retry(callback: object, prefix: str, from_revision: int | None, timeout: float | None, exact: bool) -> None:
+    """Check the arguments of a watch with `retry=True`, because an outage would hide a mistake until its end."""
+    if callback is None:
+        raise ValueError("Cannot set retry=True without a callback. Pass a callback, or catch Unavailable.")
+    _check_arguments(plain(prefix), from_revision, timeout, exact)
+
+
+def describe_watch(prefix: str) -> str:
+    return f"the watch on {prefix!r}"
 
 
 def open_watch(
@@ -230,13 +310,14 @@ def watch_keys(
     caller: Caller,
     prefix: str,
     *,
-    from_revision: int | None,
+    from_revision: int | None = None,
     initial: bool,
-    conflate: bool,
-    timeout: float | None,
+    conflate: bool = True,
+    timeout: float | None = None,
     callback: Callable[[Event], object] | None,
-    exact: bool,
-    on_end: Callable[[CoordError | None], object] | None,
+    exact: bool = False,
+    on_end: Callable[[CoordError | None], object] | None = None,
+    retry: bool = False,
 ) -> Watch:
     """Implement `ConfigMap.watch`."""
     if callback is not None:
@@ -245,9 +326,16 @@ def watch_keys(
         check_sync(on_end, "watch(on_end=...)")
         if prefix:
             commands.check_key(prefix)  # a client never subscribes to an invalid prefix, so on_end would never run
-    source = _WatchSource(caller, callback)
-    notify = None if callback is None else source.deliver_soon
-    watch = source.open(prefix, from_revision, initial, conflate, timeout, notify, exact)
+    source: _WatchSource | _RetryingSource
+    if retry:
+        check_retry(callback, prefix, from_revision, timeout, exact)
+        assert callback is not None
+        source = _RetryingSource(caller, callback)
+        watch = source.open(prefix, from_revision, initial, conflate, timeout, exact)
+    else:
+        source = _WatchSource(caller, callback)
+        notify = None if callback is None else source.deliver_soon
+        watch = source.open(prefix, from_revision, initial, conflate, timeout, notify, exact)
     if on_end is not None:
         pending = [on_end]
 

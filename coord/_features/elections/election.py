@@ -244,6 +244,8 @@ class Election:
 
         Iterate over the result, or pass a `callback`, which runs on the callback thread. Call `close()` on the result
         to stop. This process does not have to be a candidate.
+
+        In a leader or shard function, the iteration ends with an error once `stopping` is set, like that of a watch.
         """
         loop = self._caller.running_loop()
         loop.check()
@@ -294,6 +296,8 @@ class Election:
             warn_about_exit(term)
             raise
         except Exception as error:
+            if endings.is_requested_end(error, endings.happened_in(term, self._campaign.is_wanted)):
+                return self._end_body(term, endings.RUN, None), None
             if self._end_body(term, endings.RUN, error) is Verdict.ACCEPT:
                 raise
             _log.warning("%s: the leader's function for election %r stopped with %r", term.loop.name, self.name, error)

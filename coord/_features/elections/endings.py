@@ -8,7 +8,7 @@ from enum import Enum, Flag, auto
 from coord._features.elections.term import Cause, State, Term
 from coord._features.running.enclosing import call_for
 from coord._platform.interrupts import interrupt_in
-from coord.errors import LeadershipLost, OutcomeUnknown, OwnershipError, RetryableError
+from coord.errors import CoordError, ErrorKind, LeadershipLost, OutcomeUnknown, OwnershipError, RetryableError, kind_of
 
 
 class Happened(Flag):
@@ -75,6 +75,8 @@ def decide(form: Form, error: BaseException | None, happened: Happened) -> Verdi
     if error is None:
         return cut_short if happened & form.voids_result else Verdict.ACCEPT
     if form.is_background:
+        if is_requested_end(error, happened):
+            return Verdict.ACCEPT
         if isinstance(error, SystemExit) and Happened.STOPPING in happened:
             return Verdict.ACCEPT  # many main loops end in this way
         return Verdict.REPEAT if isinstance(error, form.symptoms) and Happened.LOSS in happened else Verdict.FAIL
@@ -83,6 +85,12 @@ def decide(form: Form, error: BaseException | None, happened: Happened) -> Verdi
     if happened & form.voids_error or (form.repeats and isinstance(error, LeadershipLost)):
         return cut_short
     return Verdict.ACCEPT
+
+
+def is_requested_end(error: BaseException, happened: Happened) -> bool:
+    """Return whether coord has raised `error` to end the work. That counts as a return after `stopping`."""
+    is_own = isinstance(error, CoordError) and kind_of(error) == ErrorKind.ITERATION_STOPPED
+    return is_own and Happened.STOPPING in happened
 
 
 def happened_in(term: Term, is_wanted: bool) -> Happened:

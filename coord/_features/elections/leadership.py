@@ -23,9 +23,9 @@ from coord._consensus.machine import replies
 from coord._consensus.machine.commands import LOCK_VALUE_BYTES_MAX
 from coord._consensus.machine.values import decode_value, encode_value
 from coord._features.calls.caller import Caller, HasCaller
-from coord._features.locks.closing import wait_for_update
 from coord._features.locks.hold import Hold
 from coord._features.locks.hold_state import HoldState
+from coord._features.locks.iterations import Iteration
 from coord._features.running.reports import report_invalid
 from coord._platform.callbacks import check_ignored, check_sync
 from coord._platform.logs import Log
@@ -210,6 +210,7 @@ class Observation:
         if callback is not None:
             check_sync(callback, "observe(callback=...)")
         self._caller, self._lock, self._callback = caller, lock, callback
+        self._wait_for = loop.wait_for if caller is None else Iteration(caller).wait
         #: Called on the reader's thread before the iterator returns an update.
         self._on_read: Callable[[], None] = lambda: None
         #: No lock guards the attributes below. See `Bell`.
@@ -237,11 +238,9 @@ class Observation:
             raise TypeError("cannot iterate over an observation that has a callback")
         while True:
             if not self._has_update_or_ended():
-                if self._caller is None:
-                    self._loop.wait_for(self._bell, self._has_update_or_ended, None)
-                else:
+                if self._caller is not None:
                     self._caller.await_start(-1)  # a forked child attaches here, or raises ForkedError below
-                    wait_for_update(self._caller, self._bell, self._has_update_or_ended, None)
+                self._wait_for(self._bell, self._has_update_or_ended, None)
             if self._closed:
                 raise StopIteration
             with suppress(IndexError):  # another thread may have read it

@@ -13,6 +13,7 @@ from coord._consensus.machine.records import KeyChange, KeyRecord
 from coord._consensus.machine.values import Value, decode_value, encode_value
 from coord._features.calls.caller import Caller, CallerVar, HasCaller, caller_of
 from coord._features.config.config_map import ConfigMap
+from coord._features.config.watching import watch_keys
 from coord._features.recipes.reconciler import Command, Reconciler
 from coord._features.usage.arguments import NAME_BYTES_MAX, check_name
 from coord._platform.callbacks import check_ignored, check_sync
@@ -260,7 +261,7 @@ class Party:
                 # Updated after the callback, so that a child forked during the callback gets this event again.
                 reported, read_at = present, revision
 
-        watch = self._config.watch(self._prefix, initial=False, callback=on_change)
+        watch = watch_keys(self._caller, self._prefix, initial=False, callback=on_change)
         # An event for the first report, which is due even if the party is empty.
         watch.begin_with(iter([KeyChange(PUT, self._prefix, None, 0, False)]))
         return watch

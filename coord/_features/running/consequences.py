@@ -6,7 +6,7 @@ tests/real/locks/test_shown_losses.py has the same rules as a table of calls.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum, auto
 
 
@@ -57,6 +57,8 @@ class Kind:
     shortens_calls: bool = False
     #: After the loss of its own hold, the work cannot acquire a lock. Other work may need a lock for its cleanup.
     rejects_locks: bool = False
+    #: A caller waits for the result, so only a loss ends the work's iteration over a watch, and `stopping` does not.
+    may_finish: bool = False
 
 
 JOB = Kind(
@@ -67,6 +69,8 @@ JOB = Kind(
 )
 #: A leader or shard function. `coord._features.elections.endings` decides about its result, whatever it was shown.
 LEADER = Kind(starts_cleanup=frozenset({Sign.END_ON_OWN_THREAD, Sign.CALLBACK}), shortens_calls=True)
+#: A call of a `leader_only` function.
+LEADER_CALL = replace(LEADER, may_finish=True)
 #: The code between the acquisition and the release of a lock. A stop keeps the lock for it, but any other loss voids
 #: its result, whatever it was shown.
 BLOCK = Kind(

@@ -39,6 +39,9 @@ class WorkHold(Protocol):
     def caller(self) -> object: ...
 
     @property
+    def subject(self) -> str: ...
+
+    @property
     def lease(self) -> Lease: ...
 
     @property
@@ -87,6 +90,10 @@ class RunningWork:
     def current_hold(self) -> WorkHold | None:
         return self.hold if (job := self.job) is None else job.current
 
+    def own_hold(self) -> WorkHold | None:
+        """Return `hold` if the caller is the function itself, and not a thread or a process that it has started."""
+        return self.hold if self.thread == threading.get_ident() and self.pid == os.getpid() else None
+
 
 class _FullTimeouts:
     """Hides the enclosing functions from `shortening_works`."""
@@ -115,9 +122,9 @@ def _remove(entry: _Entry) -> None:
 
 
 @contextmanager_with_backstop
-def working_under(hold: WorkHold, *, job: JobHolds | None = None) -> Generator[None, None, None]:
+def working_under(hold: WorkHold, *, job: JobHolds | None = None, kind: Kind = LEADER) -> Generator[None, None, None]:
     """Record that the block is the function of `job`, or else the function of the leadership or shard `hold`."""
-    kind = LEADER if job is None else JOB
+    kind = kind if job is None else JOB
     run = None if job is None else job.losses
     work = RunningWork(kind, hold, job, run, os.getpid(), threading.get_ident(), id(sys.exc_info()[1]))
     is_cancelled = False

@@ -8,9 +8,7 @@ waits of such a function.
 from __future__ import annotations
 
 import math
-import os
 import sys
-import threading
 from collections.abc import Callable
 from typing import Any
 
@@ -88,9 +86,8 @@ def _seconds_until_trapped(work: RunningWork, loop: Loop) -> float:
 
 def _hold_on(work: RunningWork, loop: Loop | None) -> WorkHold | None:
     """Return the hold of `work` if the function itself is calling the coordinator that the hold belongs to."""
-    hold = work.hold
-    is_own_call = work.thread == threading.get_ident() and work.pid == os.getpid()
-    return hold if is_own_call and hold is not None and hold.loop is loop else None
+    hold = work.own_hold()
+    return hold if hold is not None and hold.loop is loop else None
 
 
 def _knows_of_loss(work: RunningWork, hold: WorkHold) -> bool:

@@ -11,7 +11,7 @@ import threading
 from typing import TYPE_CHECKING
 
 from coord._client.lease import VALID
-from coord._features.running.consequences import LEADER, Sign
+from coord._features.running.consequences import JOB, Sign
 from coord._features.running.enclosing import WorkHold, current_run, enclosing_works
 
 if TYPE_CHECKING:
@@ -82,7 +82,7 @@ def report_stop(hold: WorkHold) -> None:
 def report_leader_check(caller: object, election: str) -> None:
     """Record that the running code has asked who leads `election`, which reveals the loss of its own term."""
     for work in enclosing_works():
-        hold = work.hold if work.kind is LEADER else None
+        hold = None if work.kind is JOB else work.hold
         if hold is not None and hold.caller is caller and hold.name == election and not hold.is_held():
             _mark_invalid(hold)
 

@@ -475,3 +475,22 @@ def test_a_child_receives_each_change_between_the_fork_and_its_start(cfg, fork):
         fork(lambda: [cfg.put(key, value) for value in (1, 2) for key in ("k", "other")])
         cfg["k"] = 3
         assert [event.value for event in take(watch, 4)] == [0, 1, 2, 3]
+
+
+def test_a_watch_with_retry_opens_after_a_failed_attempt(here, cfg, monkeypatch):
+    view = type(here._caller.view)
+    subscribe = view.watch
+
+    def time_out(*arguments):
+        monkeypatch.setattr(view, "watch", subscribe)
+        subscribe(*arguments)
+        raise coord.Unavailable("The response came too late.")
+
+    cfg["flags/old"] = 1
+    monkeypatch.setattr(view, "watch", time_out)
+    keys = []
+    with cfg.watch("flags/", callback=lambda event: keys.append(event.key), retry=True):
+        until(lambda: keys, "the existing key")
+        cfg["flags/new"] = 2
+        until(lambda: len(keys) > 1, "the new key")
+    assert keys == ["flags/old", "flags/new"]

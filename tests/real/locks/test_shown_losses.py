@@ -19,6 +19,7 @@ from coord._features.calls.revocation import revoke
 from coord._features.locks.hold_state import request_of, state_of
 from coord._features.recipes.shards import planner
 from coord._features.running import lost_terms
+from coord._features.running.enclosing import enclosing_works
 from real.conformance.deployment import loop_of
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
@@ -36,6 +37,7 @@ class Scene:
         self.other = self.lock.acquire()
         self.sequencer = self.other.sequencer
         self.election = here.election("election")
+        self.watch = here.config.watch("absent")
         self.busy = here.lock("busy").acquire()
 
     def lose(self, hold):
@@ -76,6 +78,11 @@ def reject_token(scene):
     guard = coord.FenceGuard()
     guard.accept("resource", 2)
     assert not guard.accept("resource", 1)
+
+
+def iterate(scene):
+    if not any(work.job for work in enclosing_works()):  # a stop lets a job wait
+        next(scene.watch)
 
 
 def assign_event(scene):
@@ -195,6 +202,7 @@ TABLE = {
     "is_leader": (lambda s: s.election.is_leader, "job leader"),
     "leader": (lambda s: s.election.leader(), "job leader"),
     "a refused lock": (lambda s: s.here.lock("free").acquire(), "block"),
+    "an interrupted iteration": (iterate, "leader shard block"),
     "handling an exception": (None, "leader shard"),
 }
 

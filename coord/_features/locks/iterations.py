@@ -1,0 +1,60 @@
+"""Ends the iteration of a leader or shard function over a watch or an observation, once the function must stop.
+
+The function cannot check `stopping` while it waits for an event. The iteration raises an error, because the code after
+a loop that ends normally may assume that its event came. Tasks need no such check, because they are cancelled.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from contextlib import ExitStack
+from functools import partial
+
+from coord._features.calls.caller import Caller
+from coord._features.locks.closing import wait_for_update
+from coord._features.running.enclosing import RunningWork, WorkHold, enclosing_works, shortening_works
+from coord._features.running.reports import report_stopping
+from coord._platform.threads import Waitable, wake
+from coord.errors import ClosedError, CoordError, ErrorKind, LeadershipLost, with_kind
+
+
+class Iteration:
+    """The waits of one watch or observation. Create it on the thread that opens the subscription."""
+
+    def __init__(self, caller: Caller) -> None:
+        self._caller = caller
+        #: The holds whose work already had to stop. The subscription belongs to their cleanup, which may wait.
+        self._exempt = [hold for work in enclosing_works() if (hold := work.hold) and _must_stop(work, hold)]
+
+    def wait(self, waits: Waitable, is_ready: Callable[[], bool], seconds: float | None) -> object:
+        """Wait like `wait_for_update`. Without a timeout, also raise an error if an enclosing function must stop."""
+        works = shortening_works() if seconds in (None, math.inf) else []
+        holds = {work: hold for work in works if (hold := work.own_hold()) and hold not in self._exempt}
+
+        def is_over() -> bool:
+            # The signal is read first, so that a change which has preceded it is still delivered.
+            stopped = [hold for work, hold in holds.items() if _must_stop(work, hold)]
+            if is_ready():
+                return True
+            if stopped:
+                report_stopping(stopped[0])
+                raise with_kind(ErrorKind.ITERATION_STOPPED, _error_of(stopped[0]))
+            return False
+
+        with ExitStack() as stack:
+            for hold in holds.values():
+                stack.enter_context(hold.stopping.listening(partial(wake, waits)))
+            return wait_for_update(self._caller, waits, is_over, seconds)
+
+
+def _must_stop(work: RunningWork, hold: WorkHold) -> bool:
+    return hold.was_lost if work.kind.may_finish else hold.stopping.peek()
+
+
+def _error_of(hold: WorkHold) -> CoordError:
+    remedy = "Let this error end the function, or catch it to clean up."
+    if isinstance(caller := hold.caller, Caller) and caller.jobs.stopping:
+        return ClosedError(f"The iteration was interrupted, because {caller.name!r} is stopping. {remedy}")
+    state = "was lost" if hold.was_lost else "is being given up"
+    return LeadershipLost(f"The iteration was interrupted, because {hold.subject} {state}. {remedy}")

@@ -125,10 +125,12 @@ def test_a_call_does_not_overtake_the_end_of_a_dead_session(killed, monkeypatch:
     on_caught_up = dead_owners.DeadOwners._on_caught_up
     submit = service._HANDLERS[Submit]
     delayed = []
+    submitted = []
 
     def catch_up_after_submit(self, client, message):
         submit(self, client, message)
-        if delayed:
+        submitted.append(message)
+        if delayed and len(submitted) > 1:  # the first one only opens the session
             on_caught_up(*delayed.pop())
 
     monkeypatch.setattr(MemberBackend, "_start_alone", lambda *arguments: None)

@@ -29,6 +29,10 @@ class ErrorKind:
     COMPARISON_FAILED = "comparison_failed"
     #: A ClosedError or LeadershipLost that ends the iteration of a leader or shard function. It is never sent.
     ITERATION_STOPPED = "iteration_stopped"
+    #: A ConfigurationError because the PostgreSQL server is a standby or is read-only, as it can be during a failover.
+    READ_ONLY = "read_only"
+    #: A ConfigurationError because PostgreSQL or its pooler has refused the password.
+    PASSWORD_REFUSED = "password_refused"
     #: An OutcomeUnknown because a triggered run has started, but has not ended within the timeout.
     STILL_RUNNING = "still_running"
     #: A QuotaExceeded because the group has rejected a value that exceeds its `max_value_bytes`.

@@ -23,7 +23,7 @@ from coord._platform.gil import lower_switch_interval, restore_switch_interval
 from coord._platform.interrupts import reraise_interrupt
 from coord._platform.logs import Log
 from coord._platform.statements import InterruptSafeCondition
-from coord.errors import CoordError, ForkedError, Unavailable
+from coord.errors import CoordError, ForkedError, Unavailable, kind_of, with_kind
 
 _log = Log("coord.host")
 
@@ -348,7 +348,7 @@ class ReentrantEvent(threading.Event):
 
 def copy_error(error: CoordError) -> CoordError:
     """Return a copy of `error` to raise. Raising the same object repeatedly would accumulate traceback frames."""
-    return copy.copy(error).with_traceback(None)
+    return with_kind(kind_of(error), copy.copy(error)).with_traceback(None)
 
 
 #: A function that a dispatcher runs. Its result is ignored.

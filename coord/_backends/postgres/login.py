@@ -13,7 +13,7 @@ import psycopg
 from coord._backends.postgres import installation, schema
 from coord._backends.postgres.address import Address
 from coord._backends.postgres.dialing import Dialed, each_address, each_server
-from coord.errors import ConfigurationError, CoordError, Unavailable
+from coord.errors import ConfigurationError, CoordError, ErrorKind, Unavailable, with_kind
 
 #: Seconds to wait for the test notification, and for each response to the connection that sends it.
 _NOTIFY_SECONDS, _PROBE_SECONDS = 0.25, 2.0
@@ -34,6 +34,11 @@ _REFUSALS = {
         re.I,
     ),
 }
+#: The refusals that a server may count against the client's address. RDS checks IAM tokens through PAM.
+_WRONG_PASSWORD = re.compile(r"(password|SASL|PAM|LDAP|RADIUS) authentication failed|wrong password", re.I)
+#: The refusals that may concern only the use of TLS, or its absence.
+_WRONG_TRANSPORT = re.compile(r"SSL required|connection is insecure|pg_hba\.conf.*(encryption|SSL o(n|ff))", re.I)
+_SERVER_RESPONSE = re.compile(r"\b(FATAL|ERROR): ")
 
 _SERVER = """SELECT pg_is_in_recovery() OR current_setting('transaction_read_only') = 'on',
     current_setting('server_version_num')::int / 10000"""
@@ -117,26 +122,41 @@ def _connect(address: Address) -> Dialed:
             try:
                 return Dialed(attempt, int(timeout) or _LONGEST_SECONDS)
             except psycopg.Error as error:
-                errors.append(error)
+                errors.append(_without_fallback(error))
     problem = "; ".join(dict.fromkeys(describe(address, error) for error in errors))
     if not all(isinstance(error, psycopg.OperationalError) for error in errors):
         raise ConfigurationError(f"libpq rejected the address of {address.shown}: {problem}. Correct that option.")
     reasons = "\n".join(map(str, errors))
     for remedy, phrases in _REFUSALS.items():
         if phrases.search(reasons):
-            raise ConfigurationError(f"Cannot log in to {address.shown}: {problem}. {remedy}.")
+            kind = ErrorKind.PASSWORD_REFUSED if _WRONG_PASSWORD.search(reasons) else None
+            raise with_kind(kind, ConfigurationError(f"Cannot log in to {address.shown}: {problem}. {remedy}."))
     # Among several servers, a standby may be about to be promoted.
     if len(errors) == 1 and re.search("session is read-only|in hot standby mode", reasons):
         raise _read_only(address)
     raise Unavailable(problem)
 
 
+def _without_fallback(error: psycopg.Error) -> psycopg.Error:
+    """Return `error` without the refusal of the transport that the server does not accept.
+
+    With sslmode=prefer or allow, libpq tries a failed login both with and without TLS, and reports both responses. If
+    the server accepts only one transport, its response on that one is the cause, such as a limit on connections.
+    """
+    lines = str(error).splitlines()
+    others = [line for line in lines if not _WRONG_TRANSPORT.search(line)]
+    if others != lines and any(map(_SERVER_RESPONSE.search, others)):
+        return psycopg.OperationalError("\n".join(others))
+    return error
+
+
 def _read_only(address: Address) -> CoordError:
-    return ConfigurationError(
+    error = ConfigurationError(
         f"{address.shown} is a standby or is read-only. If it is a standby, use the address of the primary. Otherwise, "
         "turn off default_transaction_read_only for the server, the database and the role. Some providers turn that "
         "setting on when the disk is nearly full."
     )
+    return with_kind(ErrorKind.READ_ONLY, error)
 
 
 def _check_server(dialed: Dialed, address: Address) -> None:

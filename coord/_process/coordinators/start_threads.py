@@ -13,13 +13,15 @@ from coord._platform.clock import clock
 from coord._platform.logs import Log
 from coord._platform.threads import Bell, start_thread, wait_for
 from coord._process import uwsgi
-from coord.errors import CoordError, PermanentError, RetryableError, Unavailable
+from coord.errors import ConfigurationError, CoordError, ErrorKind, PermanentError, RetryableError, Unavailable, kind_of
 
 _log = Log("coord.host")
 
 #: The first and the longest pause between two attempts to start in the background, in seconds.
 _RETRY_MIN = 1.0
 _RETRY_MAX = 30.0
+#: Seconds for which a read-only server counts as an outage. During a failover, an address may lead to a standby.
+_READ_ONLY_SECONDS = 60.0
 #: Seconds between two checks whether a call still wants the start.
 _POLL_SECONDS = 0.1
 
@@ -109,11 +111,19 @@ class StartThreads:
             if attempt.has_ended:
                 attempt.check()
 
+        read_only_since = math.inf
         while lifecycle.start_pending and not is_abandoned():
             try:
                 await_attempt()
             except Unavailable as error:
                 self._accept_outage(error)
+                read_only_since = math.inf
+                _poll(self._stop_ended, is_abandoned, _RETRY_MIN)
+            except ConfigurationError as error:
+                read_only_since = min(read_only_since, clock())
+                if kind_of(error) != ErrorKind.READ_ONLY or clock() - read_only_since >= _READ_ONLY_SECONDS:
+                    raise
+                self.outage.report(lifecycle.name, str(error))
                 _poll(self._stop_ended, is_abandoned, _RETRY_MIN)
 
     def _accept_outage(self, error: Unavailable) -> None:

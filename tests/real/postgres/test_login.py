@@ -10,7 +10,8 @@ import socket
 import threading
 import traceback
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
+from unittest import mock
 from urllib.parse import quote
 
 import psycopg
@@ -132,6 +133,67 @@ def test_a_standby_is_refused_alone_and_skipped_in_a_list(postgres_template, con
         assert connect(f"{others},127.0.0.1:{primary.port}/one").home == f"127.0.0.1:{primary.port}"
         with pytest.raises(coord.Unavailable, match=r"refused.*read-only"):  # as during a failover
             login.log_in(parse(f"{others}/one"), may_install=True)
+
+
+def test_only_an_unlimited_call_retries_a_read_only_server(account, caplog, monkeypatch):
+    monkeypatch.setattr(start_threads, "_RETRY_MIN", 0.01)
+    monkeypatch.setattr(start_threads, "_READ_ONLY_SECONDS", 0.1)
+    account.admin(f"ALTER ROLE {account.name} SET default_transaction_read_only = on")
+    here = coord.from_env(endpoints=account.url, registry=None)
+    election = here.election("boss")
+    with ThreadPoolExecutor(1) as pool, ExitStack() as stack:
+        stack.callback(here.stop)
+        with pytest.raises(coord.ConfigurationError, match="is read-only"):
+            pool.submit(here.wait).result(MAX_WAIT)
+        monkeypatch.setattr(start_threads, "_READ_ONLY_SECONDS", 10 * MAX_WAIT)
+        assert_refused(account.url, "is read-only")
+        until(lambda: "is read-only" in caplog.text and "Retrying" in caplog.text, "the warning")
+        here._caller.lifecycle.attempt_start = attempt = mock.Mock(wraps=here._caller.lifecycle.attempt_start)
+        leading = threading.Event()
+        running = pool.submit(election.run, lambda leadership: leading.set() or leadership.stopping.wait())
+        until(lambda: attempt.call_count > 1 or running.done(), "a retry")
+        account.admin(f"ALTER ROLE {account.name} RESET default_transaction_read_only")
+        until(lambda: leading.is_set() or running.done(), "the start")
+        assert leading.is_set()
+
+
+@pytest.mark.skipif(PGBOUNCER is None, reason=PGBOUNCER_MISSING)
+def test_a_full_pooler_that_requires_tls_is_not_blamed_on_tls(postgres):
+    key = postgres.ask("SHOW ssl_key_file")[0]
+    tls = {"client_tls_sslmode": "allow", "client_tls_key_file": key, "client_tls_cert_file": postgres.cert}
+    with PgBouncer(postgres.port, pool_size=1, max_client_conn=4, **tls) as pooler, ExitStack() as others:
+        pooler.ask("SET client_tls_sslmode = 'require'")  # the fixture itself connects without TLS
+        url = f"postgresql://app@127.0.0.1:{pooler.port}/one"
+        assert_refused(f"{url}?sslmode=disable", "SSL required.*Check sslmode")
+
+        def connect_another():
+            with suppress(psycopg.OperationalError):  # the pooler may still count a closed connection
+                return others.enter_context(psycopg.connect(url))
+
+        for _ in range(4):
+            until(connect_another, "a free connection")
+        with pytest.raises(coord.Unavailable, match=r"\(max_client_conn\)$"):
+            login.log_in(parse(url), may_install=True)
+
+
+@pytest.mark.parametrize(
+    ("responses", "kind"),
+    [
+        (
+            ["FATAL:  too many connections", 'FATAL:  no pg_hba.conf entry for host "a", no encryption'],
+            coord.Unavailable,
+        ),
+        (['FATAL:  no pg_hba.conf entry for host "a", SSL off', "FATAL:  too many connections"], coord.Unavailable),
+        (["FATAL:  password authentication failed", "FATAL:  SSL required"], coord.ConfigurationError),
+        (["SSL error: tlsv1 alert protocol version", "FATAL:  SSL required"], coord.ConfigurationError),
+        (["FATAL:  no pg_hba.conf entry, SSL encryption", "FATAL:  SSL required"], coord.ConfigurationError),
+    ],
+)
+def test_the_response_on_the_accepted_transport_decides_about_a_retry(monkeypatch, responses, kind):
+    text = "".join(f"connection to server failed: {response}\n" for response in responses)
+    monkeypatch.setattr(login, "Dialed", mock.Mock(side_effect=psycopg.OperationalError(text)))
+    with pytest.raises(kind):
+        login.log_in(parse("postgresql://127.0.0.1/one"), may_install=True)
 
 
 def test_a_silent_server_is_skipped(postgres, connect):

@@ -11,9 +11,10 @@ import psycopg
 
 from coord._backends.postgres import schema, sql
 from coord._backends.postgres.address import Address
+from coord._backends.postgres.credentials import Credentials
 from coord._backends.postgres.dialing import Dialed
 from coord._backends.postgres.installation import SchemaIncomplete, SchemaMissing
-from coord._backends.postgres.link import Fetch, Fetched, Page, Read
+from coord._backends.postgres.link import Fetch, Fetched, Page, Read, is_wrong_password
 from coord._backends.postgres.login import Login, describe, log_in
 from coord._client.wakeups import Wakeups
 from coord._platform.logs import Log
@@ -36,6 +37,7 @@ class Connection(Wakeups):
         super().__init__()
         self._seconds = seconds
         self._address = address
+        self._credentials = Credentials(address)
         self._group = sql.literal(group)
         self.problem, self.server = "this process has not connected yet", ""
         self.refusal: CoordError | None = None
@@ -60,9 +62,10 @@ class Connection(Wakeups):
 
     def dial(self, may_install: bool) -> Callable[[], None]:
         try:
-            login = log_in(self._address, may_install)
+            login = log_in(self._credentials.begin_login(is_wrong_password(self.refusal)), may_install)
         except CoordError as error:
             return partial(self._failed, error)
+        self._credentials.record_success(login.connection.pgconn)
         if login.is_outdated and may_install:
             _log.warning(
                 "In %s, %s. The role %r could not upgrade it, and continues to use it. %s",
@@ -74,6 +77,9 @@ class Connection(Wakeups):
         if self._is_closed:  # the loop may no longer run the result
             login.connection.close()
         return partial(self._adopt, login)
+
+    def has_new_password(self) -> bool:
+        return self._credentials.have_changed()
 
     def _failed(self, error: CoordError) -> None:
         self.problem, self.refusal = str(error), None if isinstance(error, Unavailable) else error

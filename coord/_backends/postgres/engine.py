@@ -79,7 +79,7 @@ class PostgresEngine(EngineBase):
         self.requests = LockRequests(self)
         self._composer = Composer(self, self._applier, link, wall_clock, rng)
         self.outbox = self._composer.outbox
-        self._lifecycle = Lifecycle(link, options, background, rng, now)
+        self._lifecycle = Lifecycle(link, self, background, rng)
         self._housekeeping_due = now
         #: Why appends keep failing although logins and reads succeed, or "".
         self.write_error = ""
@@ -238,7 +238,7 @@ class PostgresEngine(EngineBase):
             return
         if self._lifecycle.may_dial(self.now):
             # A process that knows the group must not create empty tables while a dump is being restored.
-            self._lifecycle.dial(self.freshness.is_blank and self._composer.may_upgrade, self._dialed)
+            self._lifecycle.dial(self.freshness.is_blank and self._composer.may_upgrade, self._dialed, self.now)
         elif self._lifecycle.may_send(self.now) and (request := self._next_request()) is not None:
             self.counters.frames_sent += 1
             self._is_appending = isinstance(request, links.Read) and bool(request.body)

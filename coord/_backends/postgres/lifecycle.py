@@ -8,9 +8,10 @@ import random
 from collections.abc import Callable
 from functools import partial
 
-from coord._backends.postgres.link import Fetch, Fetched, Link, Page, Read, stall_seconds
+from coord._backends.postgres.applier import Process
+from coord._backends.postgres.link import Fetch, Fetched, Link, Page, Read, is_wrong_password, stall_seconds
+from coord._backends.postgres.password_backoff import PasswordBackoff
 from coord._member.snapshots import Background
-from coord.options import Options
 
 #: The range of seconds between attempts to connect, and between reads of a log that is unusable.
 _RETRY_SECONDS = 0.25, 0.75
@@ -18,6 +19,8 @@ _RETRY_SECONDS = 0.25, 0.75
 #: be valid, and a prompt renewal keeps its locks. Without the backoff, logins would overload a struggling server.
 _PROMPT_SECONDS = 10.0
 _BACKOFF_FACTOR_MAX = 6.0
+#: Seconds between two checks of the password file, while its password is refused.
+_PASSWORD_CHECK_SECONDS = 0.25
 
 
 class Phase(enum.Enum):
@@ -29,13 +32,14 @@ class Phase(enum.Enum):
 
 
 class Lifecycle:
-    def __init__(self, link: Link, options: Options, background: Background, rng: random.Random, now: float) -> None:
+    def __init__(self, link: Link, process: Process, background: Background, rng: random.Random) -> None:
         self._link = link
         self._background = background
         self._rng = rng
-        self._stall_seconds = stall_seconds(options.session_ttl)
+        self._stall_seconds = stall_seconds(process.options.session_ttl)
+        self._password_backoff = PasswordBackoff(process)
         self.phase = Phase.CLOSED
-        self._retry_at = now
+        self._retry_at = process.now
         self._failing_since = math.inf
         self._progress = 0
         self._stalls_at = math.inf
@@ -52,16 +56,37 @@ class Lifecycle:
             return self._stalls_at
         return self._retry_at if self._retry_at > now else math.inf
 
-    def dial(self, may_install: bool, done: Callable[[], None]) -> None:
-        """Connect in the background. `done` runs on the loop thread, and must call `detect_loss`."""
+    def dial(self, may_install: bool, done: Callable[[], None], now: float) -> None:
+        """Connect in the background. `done` runs on the loop thread, and must call `detect_loss`.
 
-        def dialed(finish: Callable[[], None]) -> None:
+        If it is too early to send a refused password again, only check whether the password has changed.
+        """
+        link = self._link
+        backoff = self._password_backoff
+        was_refused = is_wrong_password(link.refusal)
+
+        def work() -> Callable[[], None]:
+            is_new = was_refused and link.has_new_password()
+            return partial(dialed, link.dial(may_install), is_new) if is_new or now >= backoff.due else postponed
+
+        def postponed() -> None:
+            self.phase = Phase.CLOSED
+            self._delay_password_check(now)
+
+        def dialed(finish: Callable[[], None], is_new: bool) -> None:
             finish()
+            if is_new or link.is_open:
+                backoff.reset()
+            if is_wrong_password(link.refusal):
+                backoff.record_refusal()
             self.phase = Phase.IDLE
             done()
 
         self.phase = Phase.DIALING
-        self._background(lambda: partial(dialed, self._link.dial(may_install)))
+        self._background(work)
+
+    def _delay_password_check(self, now: float) -> None:
+        self._retry_at = min(now + _PASSWORD_CHECK_SECONDS, self._password_backoff.due)
 
     def send(self, request: Read | Fetch, now: float) -> None:
         self.phase = Phase.BUSY
@@ -88,7 +113,10 @@ class Lifecycle:
         if self._link.is_open or self.phase in (Phase.CLOSED, Phase.DIALING):
             return False
         self.phase = Phase.CLOSED
-        self.delay_retry(now)
+        if is_wrong_password(self._link.refusal):
+            self._delay_password_check(now)
+        else:
+            self.delay_retry(now)
         return True
 
     def delay_retry(self, now: float) -> None:

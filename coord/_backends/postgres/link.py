@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from typing import NamedTuple, Protocol
 
-from coord.errors import CoordError
+from coord.errors import CoordError, ErrorKind, kind_of
 
 #: About how many bytes of rows one request deletes. Deleting a whole backlog could time out on every attempt.
 DELETE_BYTES = 16 << 20
@@ -99,8 +99,12 @@ class Fetched(NamedTuple):
     part: Part | None
 
 
+def is_wrong_password(refusal: CoordError | None) -> bool:
+    return refusal is not None and kind_of(refusal) == ErrorKind.PASSWORD_REFUSED
+
+
 class Link(Protocol):
-    """One connection, with at most one request in flight. All methods except `dial` run on the loop thread."""
+    """One connection, with at most one request in flight. Methods that do not block run on the loop thread."""
 
     #: Why the connection was lost or could not be opened. It never contains the password.
     problem: str
@@ -122,6 +126,10 @@ class Link(Protocol):
 
     def dial(self, may_install: bool) -> Callable[[], None]:
         """Connect, blocking a background thread. Return a function that the loop thread must call with the result."""
+        ...
+
+    def has_new_password(self) -> bool:
+        """Return whether the password may have changed since the last `dial`. Blocks a background thread."""
         ...
 
     def send(self, request: Read | Fetch) -> None: ...

@@ -10,7 +10,7 @@ import socket
 import threading
 import traceback
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from unittest import mock
 from urllib.parse import quote
 
@@ -21,6 +21,8 @@ import coord
 import coord.aio
 from coord._backends.postgres import login, schema
 from coord._backends.postgres.address import parse
+from coord._backends.postgres.connection import Connection
+from coord._backends.postgres.link import is_wrong_password
 from coord._features.calls import outage_monitor
 from coord._platform import logs
 from coord._process.coordinators import start_threads
@@ -302,6 +304,37 @@ def test_a_rotated_password_is_read_from_the_passfile(account, connect, caplog, 
     until(lambda: reason in caplog.text, "the current reason")
     store(token)
     assert here.config.put("k", 1, timeout=MAX_WAIT)
+
+
+@pytest.mark.parametrize("source", ["passfile", "PGPASSFILE", "PGPASSWORD"])
+def test_a_refused_password_is_sent_once_per_login_and_a_new_one_is_noticed(account, tmp_path, monkeypatch, source):
+    def store(password):
+        if source == "PGPASSWORD":
+            monkeypatch.setenv(source, password)
+        path.write_text(f"*:*:*:*:{password}\n")
+
+    path = tmp_path / "pgpass"
+    path.touch(0o600)
+    url = f"postgres://{account.name}@{account.url.partition('@')[2]}"
+    if source == "PGPASSFILE":
+        monkeypatch.setenv(source, str(path))
+    store("old")
+    account.admin(f"ALTER ROLE {account.name} PASSWORD 'old'")
+    with closing(Connection(parse(f"{url}?passfile={path}" if source == "passfile" else url), "group", 5)) as link:
+        link.dial(may_install=True)()
+        link.drop("the server has closed the connection")
+        account.admin(f"ALTER ROLE {account.name} PASSWORD 'new'")
+        link.dial(may_install=True)()
+        assert is_wrong_password(link.refusal)
+        monkeypatch.setattr(login, "Dialed", dialed := mock.Mock(wraps=login.Dialed))
+        link.dial(may_install=True)()
+        assert dialed.call_args.args[0]["sslmode"] == "require"
+        store("old")
+        assert not link.has_new_password()
+        store("new")
+        assert link.has_new_password()
+        link.dial(may_install=True)()
+        assert link.is_open
 
 
 def test_the_lines_of_an_error_become_sentences():

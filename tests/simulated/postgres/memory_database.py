@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 
 from coord._backends.postgres.link import Fetch, Fetched, Page, Part, Read, Row, RowId, Save
 from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord.errors import ConfigurationError, ErrorKind, with_kind
 from coord.testing.timeline import Timeline
 
 #: The Unix time at virtual time 0, which is the start of a minute.
@@ -142,6 +143,10 @@ class MemoryLink:
         self.notified = self.has_recovered = self.is_open = False
         self.is_schema_missing = False
         self.progress = self.requests = 0
+        #: The password in the process's file, and the one that the server expects.
+        self.password = "old"
+        self.accepted_password = "old"
+        self._sent_password = "old"
         #: The probability that a message is delayed by up to several seconds.
         self.delays = 0.0
         #: Messages in both directions are held back until this time.
@@ -152,11 +157,19 @@ class MemoryLink:
 
     def dial(self, may_install: bool) -> Callable[[], None]:
         self._database.has_schema |= may_install
+        self._sent_password = self.password
         return self._adopt
+
+    def has_new_password(self) -> bool:
+        return self.password != self._sent_password
 
     def _adopt(self) -> None:
         self.is_schema_missing = not self._database.has_schema
-        if self.is_schema_missing:
+        self.refusal = None
+        if self._sent_password != self.accepted_password:
+            self.problem = "wrong password"
+            self.refusal = with_kind(ErrorKind.PASSWORD_REFUSED, ConfigurationError(self.problem))
+        elif self.is_schema_missing:
             self.problem = "the schema coord is missing"
         elif self._database.is_up and self._timeline.now >= self.blocked_until:
             self.is_open, self.has_recovered = True, self._database.has_recovered

@@ -24,7 +24,7 @@ class GateNotice:
         self._has_warned = False
         self._has_informed = False
 
-    def record(self, lock: str, reply: replies.Reply, now: float) -> None:
+    def record(self, lock: str, reply: replies.Reply, now: float, *, is_silent: bool = False) -> None:
         """Record the reply to a request for `lock`. Log each delay at most once per log level."""
         if reply[0] not in (replies.GRANTED, replies.WAITING, replies.DENIED):
             return  # a refusal does not show whether the gate is open
@@ -33,7 +33,7 @@ class GateNotice:
             self._has_warned = False
             self._has_informed = False
         self._opens_at = now + wait / NANOSECONDS if wait else -math.inf
-        if wait <= NANOSECONDS or self._has_warned:
+        if is_silent or wait <= NANOSECONDS or self._has_warned:
             return
         if not lock.startswith(WORK_PREFIXES):
             self._has_warned = True

@@ -45,6 +45,7 @@ class LockRequest:
         "holder",
         "id",
         "is_delegated",
+        "is_optional",
         "lease",
         "lost",
         "metric_label",
@@ -104,6 +105,8 @@ class LockRequest:
         self.cached = cached
         #: Another process uses the hold, and may rely on its lease even after this process has seen a revocation.
         self.is_delegated = False
+        #: coord can continue without this lock, so the request is silently denied while the group delays all grants.
+        self.is_optional = False
         #: The times until which the caller was promised that no other request gets the lock. A set lets threads raise
         #: the maximum without a mutex. The caller clears it when it is done with the hold.
         self.promises: set[float] = set()

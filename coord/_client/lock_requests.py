@@ -423,7 +423,7 @@ class LockRequests:
         if request.state != SUBMITTED:
             return
         if not isinstance(reply, CoordError):
-            self.gate.record(request.name, reply, self._context.now)
+            self.gate.record(request.name, reply, self._context.now, is_silent=request.is_optional)
         if request.lease is not None:
             self._adopt(request, request.lease)
         elif self._error is not None:
@@ -441,6 +441,10 @@ class LockRequests:
                 # The session has ended since, in the same loop iteration.
                 self._forget(request)
                 self._resubmit(request)
+                return
+            if request.is_optional and replies.gate_wait(reply):
+                self._cancel(request)
+                self._announce(request, DENIED, self._context.now)
                 return
             if request.cached and reply[0] == replies.WAITING:
                 self.cache.back_off(request.name)

@@ -31,7 +31,7 @@ from coord._features.calls.config_writes import (
 from coord._features.config.retrying import suggesting_retry
 from coord._features.config.watching import watch_keys
 from coord._features.locks.hold import Hold, requirement
-from coord._features.locks.lock import Lock, abandon
+from coord._features.locks.lock import Lock, abandon, gate_notice, optional
 from coord._features.running.enclosing import call_for
 from coord._features.signatures import Updated
 from coord._features.usage import guesses, misuse
@@ -275,7 +275,7 @@ class ConfigMap(MutableMapping[str, Any]):
         self._caller.require_time(timeout)
         timeout, loop = self._caller.await_start(timeout), self._caller.running_loop()
         deadline = self._caller.deadline(loop, timeout)
-        queue = Lock(self._caller, update_lock(key), fenced=True)
+        queue = optional(Lock(self._caller, update_lock(key), fenced=True))
         try:
             value = self._update(key, fn, default, queue, deadline)
             abandon(queue)
@@ -495,6 +495,8 @@ class ConfigMap(MutableMapping[str, Any]):
         The queue only reduces retries, and correctness depends on revisions alone. A caller therefore still writes if
         it cannot get the lock, for example because the holder is dead or the queue is full.
         """
+        if gate_notice(self._caller):
+            return None
         left = deadline - self._caller.running_loop().clock()
         seconds = min(_QUEUE_WAIT_SECONDS, left / 2)  # leaves time for the write
         try:

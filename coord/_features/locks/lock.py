@@ -188,6 +188,7 @@ class Lock:
         self._before_release: Callable[[str], None] | None = None
         #: Whether the application chose the name, and it has one of coord's own prefixes.
         self._may_be_reserved = False
+        self._is_optional = False
         self._value = b""
         self._mutex = new_rlock()
         self._pid = os.getpid()
@@ -523,6 +524,8 @@ class Acquisition:
                 closing.check_acquire(lock._caller, lock.name)
             waiter = new_waiter(loop)
             hold = self.hold = lock._new_hold(loop, waiter.done, self._waits)
+            if lock._is_optional:
+                request_of(hold).is_optional = True
             lock._occupy(hold, self._user, self._in_block)
             if not lock._cached:
                 break
@@ -718,6 +721,15 @@ def hold_to_release(lock: Lock) -> Hold:
 def labelled(lock: Lock, label: str) -> Lock:
     """Set the `metric_label` of one of coord's own locks, whose prefixes applications cannot use, and return it."""
     lock._metric_label = label
+    return lock
+
+
+def optional(lock: Lock) -> Lock:
+    """Mark one of coord's own locks as one that its user can do without, and return it.
+
+    While the group delays all grants, `acquire` then returns None without a wait or a warning.
+    """
+    lock._is_optional = True
     return lock
 
 

@@ -19,7 +19,7 @@ from coord._consensus.security.permissions import TRANSACTIONS
 from coord._features.calls.caller import Caller
 from coord._features.locks.hold import Hold
 from coord._features.locks.hold_state import state_of
-from coord._features.locks.lock import Lock
+from coord._features.locks.lock import Lock, optional
 from coord._features.transactions.participants.base import FORMAT_ID, MARKABLE, MarkableParticipant, Participant, Xid
 from coord._features.transactions.records import TransactionRecords, TransactionStatus
 from coord._features.transactions.resource import Resource
@@ -180,7 +180,7 @@ class RecoveryRunner:
     def _has_lock(self) -> bool:
         if self._key and not (self._hold is not None and self._hold.held()):
             self._release_lock()
-            lock = Lock(self._caller, TRANSACTIONS + self._key, fenced=True)
+            lock = optional(Lock(self._caller, TRANSACTIONS + self._key, fenced=True))
             with suppress(CoordError):
                 self._hold = None if lock.locked() else lock.acquire(blocking=False)
         return self._hold is not None

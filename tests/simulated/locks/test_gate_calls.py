@@ -66,6 +66,27 @@ def test_a_lock_says_why_it_waits(group, node, caplog):
     assert caplog.text.count("cannot be granted yet") == 1
 
 
+def test_a_contended_update_does_not_wait_for_its_queue(group, node, caplog):
+    def increment(value):
+        if value % 3 != 2:
+            node.config["n"] = value + 1  # a rival writes first
+        return value + 1
+
+    start = group.now
+    assert [node.config.update("n", increment, default=0) for _ in range(2)] == [3, 6]
+    assert group.now - start < 1
+    assert not node.lock("update:n").describe().waiting
+    logs.flush(60)
+    assert "cannot be granted yet" not in caplog.text
+    group.run(WAIT)
+    node.config.update("n", lambda value: increment(value) if value == 6 else node.lock("update:n").locked())
+    assert node.config["n"] is True, "updates queue again"
+
+
+def test_an_application_lock_with_the_name_of_an_update_still_waits(node):
+    assert node.lock("update:n").acquire(timeout=2 * WAIT)
+
+
 def test_an_election_says_why_it_waits(node, caplog):
     election = node.election("boss")
     with pytest.raises(coord.LockTimeout, match=NOTICE), election.lead(timeout=1):

@@ -14,7 +14,7 @@ import warnings
 import weakref
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial, update_wrapper
-from inspect import Parameter, Signature, isawaitable, signature, unwrap
+from inspect import BoundArguments, Parameter, Signature, isawaitable, signature, unwrap
 from types import MethodType
 from typing import Any
 
@@ -31,6 +31,7 @@ Name = str | Callable[..., str]
 _FIELD = re.compile(r"(?:\{|%\()(\w*)[}).\[!:]")
 _POSITIONAL = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD, Parameter.VAR_POSITIONAL)
 _NAMED = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
+_VARIADIC = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 
 
 class Decorated:
@@ -94,7 +95,7 @@ class Decorated:
             return name
         bound.apply_defaults()
         if self._name_parameters is None:
-            result = name(*bound.args, **bound.kwargs)
+            result = _call_with_all(name, bound)
         else:
             result = name(**{key: value for key, value in bound.arguments.items() if key in self._name_parameters})
         return check_result(result, f"{self._decorator}(name=...)")
@@ -155,6 +156,28 @@ class Decorated:
         scope = self.label.rpartition(".")[0]
         in_class = bool(scope) and not scope.endswith("<locals>")
         return in_class and next(iter(self._shown.parameters), "") in ("self", "cls")
+
+
+def _call_with_all(name: Callable[..., str], bound: BoundArguments) -> str:
+    """Call a name function with all arguments of a call. Use keywords if it has `**rest` and rejects the positions."""
+    try:
+        return name(*bound.args, **bound.kwargs)
+    except TypeError:
+        declared = signature_of(name)
+        has_rest = any(one.kind == Parameter.VAR_KEYWORD for one in declared.parameters.values())
+        if not has_rest or _accepts(declared, bound):
+            raise
+    parameters = bound.signature.parameters
+    named = {key: value for key, value in bound.arguments.items() if parameters[key].kind not in _VARIADIC}
+    return name(**(bound.kwargs | named))
+
+
+def _accepts(declared: Signature, bound: BoundArguments) -> bool:
+    try:
+        declared.bind(*bound.args, **bound.kwargs)
+    except TypeError:
+        return False
+    return True
 
 
 def _accept_any_keywords(job: Callable[..., Any]) -> None:

@@ -179,6 +179,29 @@ def test_a_name_function_gets_the_same_values_however_they_are_passed(name: Name
     assert {run(5, 7)[0], run(5, 7, "eu")[0], run(customer=7, amount=5)[0]} == {"eu/7"}
 
 
+@pytest.mark.parametrize(
+    ("name", "expected"),
+    [
+        (lambda customer, **_: customer, 7),
+        (lambda *, customer, **rest: rest, {"amount": 5, "region": "eu", "note": "n"}),
+        (lambda **all: all["customer"], 7),
+        # These can take the call's positions.
+        (lambda customer, *_, **__: customer, 5),
+        (lambda customer, amount, region, **rest: (customer, rest), (5, {"note": "n"})),
+    ],
+)
+def test_a_name_function_with_rest_gets_keywords_unless_it_can_take_the_positions(name: Name, expected: Any) -> None:
+    run = decorator(name)(lambda hold, amount, customer, region="eu", **options: None).run
+    assert run(5, 7, note="n")[0] == run(customer=7, amount=5, note="n")[0] == expected
+
+
+def test_a_name_function_is_not_repeated_after_its_own_type_error() -> None:
+    calls: list[int] = []
+    with pytest.raises(TypeError, match="NoneType"):
+        decorator(lambda customer, **_: "c/" + calls.append(customer))(lambda customer: None)(7)
+    assert calls == [7]
+
+
 @pytest.mark.parametrize("name", ["c/{customer}", "c/{customer.id}", "c/{customer!r}", "c/%(customer)s", "c/{}"])
 def test_a_template_warns_and_stays_literal(name: str) -> None:
     with pytest.warns(UserWarning, match="is not formatted") as caught:

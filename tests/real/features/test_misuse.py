@@ -259,6 +259,21 @@ def test_a_barrier_warns_if_a_call_without_a_timeout_runs_out(here, warnings, me
     assert [text.startswith(f"{method}() of barrier") for text in warnings()] == [True]
 
 
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize(("decorator", "options"), [("locked", {}), ("once", {"key": "may"})])
+def test_a_name_function_may_ignore_the_other_arguments(here, decorator, options, is_async):
+    def charge(hold, amount, customer):
+        return hold.name
+
+    async def charge_async(hold, amount, customer):
+        return hold.name
+
+    handle = coord.aio.Coordinator(here) if is_async else here
+    decorate = getattr(handle, decorator)(lambda customer, **_: f"customer-{customer}", **options)
+    name = asyncio.run(decorate(charge_async)(5, 7)) if is_async else decorate(charge)(5, 7)
+    assert name.endswith("customer-7")
+
+
 @pytest.mark.parametrize("method", ["keys", "items", "values", "entries", "delete_prefix", "watch"])
 def test_a_pattern_as_a_prefix(here, warnings, method):
     getattr(here.config, method)("db/")

@@ -54,14 +54,14 @@ class RunRecorder:
                     raise  # No other write came first, so a retry cannot help.
                 conflicted = start.update.revisions
         if start.record.state == FAILED:
-            written = start.record.stored
-            delay = written["retry"]
+            written = start.record
+            delay = written.retry or 0.0
             is_retried = store.now() + delay < period.next_start
             outlook = f"The next attempt can start in {delay:g} s." if is_retried else NO_RETRY
             store.warn(
-                f"Job {shown_job(period.name)} was interrupted {written['crashes']} times in "
-                f"{period.label}, most recently in {written['by']}. The job may be crashing its process, for "
-                f"example by running out of memory. {outlook}"
+                f"Job {shown_job(period.name)} was interrupted {written.crashes} times in "
+                f"{period.label}, most recently in {written.by or 'an unknown process'}. The job may be crashing its "
+                f"process, for example by running out of memory. {outlook}"
             )
             return RESTING
         self.record = start.record

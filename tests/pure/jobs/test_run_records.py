@@ -12,8 +12,9 @@ from pathlib import Path
 import pytest
 
 from coord._consensus.machine.values import encode_value
+from coord._features.jobs.recorder import RunRecorder
 from coord._records.job_record import KEYS
-from pure.jobs.run_records import SCENARIOS, lines_of
+from pure.jobs.run_records import MONDAY, SCENARIOS, Store, lines_of
 
 RELEASED = Path(__file__).with_name("run_records_0_8_0.txt").read_text(encoding="utf-8")
 
@@ -26,3 +27,13 @@ def test_the_stored_bytes_are_those_of_0_8_0(name: str) -> None:
 
 def test_the_scenarios_store_every_declared_key() -> None:
     assert [key for key in KEYS if repr(encode_value(key))[2:-1] not in RELEASED] == []
+
+
+def test_an_interrupted_run_whose_record_names_no_process_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+    store = Store()
+    warnings: list[str] = []
+    monkeypatch.setattr(store, "warn", warnings.append)
+    store.plant(MONDAY, {"state": "running", "crashes": 1})
+    assert RunRecorder(store, MONDAY).begin() == "resting"
+    assert "2 times" in warnings[0]
+    assert "in an unknown process" in warnings[0]

@@ -13,8 +13,12 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from contextvars import ContextVar
 from inspect import isawaitable
 from typing import Any
+from weakref import ref
 
 from coord._features.calls.caller import Caller, caller_of
+from coord._features.locks import blocks
+from coord._features.locks.hold_state import state_of
+from coord._features.usage import streams
 from coord._platform.event_loops import running_event_loop
 from coord._platform.logs import Log, warn_in_test
 from coord._process import frameworks
@@ -31,6 +35,8 @@ Lifespan = Callable[[Any], AbstractAsyncContextManager[Any]]
 
 #: Seconds for which `with_lifespan` delays the server's startup to detect a wrong setting.
 _CONNECT_SECONDS = 3.0
+#: Seconds that a generator gets to end its block after its request has ended.
+_CLOSING_SECONDS = 1.0
 #: The client address that httpx's ASGITransport reports.
 _HTTPX_CLIENT = ("127.0.0.1", 123)
 #: The messages that refuse a connection of each type.
@@ -84,7 +90,23 @@ class Middleware:
         bridge_of(self._here).callbacks.bind()
         if scope["type"] != "lifespan" and self._caller.serving.evidence < Evidence.REQUESTS and _is_real(scope):
             self._serve_without_lifespan()
-        await self.app(scope, receive, send)
+        if scope["type"] != "http":
+            await self.app(scope, receive, send)
+            return
+        response = streams.Response(receive, send)
+        outer = streams.current_response.get()
+        streams.current_response.set(ref(response))
+        try:
+            await self.app(scope, response.receive, response.send)
+        finally:
+            streams.current_response.set(outer)  # `reset` would fail if the garbage collector ends this coroutine
+            if response.has_blocks and response.is_cut_short and (loop := running_event_loop()) is not None:
+                loop.call_later(_CLOSING_SECONDS, self._check_generators, response)
+
+    def _check_generators(self, response: streams.Response) -> None:
+        for block in blocks.of_caller(self._caller):
+            if block.origin is not None and block.origin.was_dropped_by(response) and state_of(block.hold).is_held():
+                streams.warn_about_dropped(block.hold.name)
 
     def _steps(self, scope: Any) -> Steps:
         serving = self._caller.serving

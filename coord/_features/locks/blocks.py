@@ -14,6 +14,7 @@ from weakref import WeakValueDictionary
 
 from coord._features.calls.caller import caller_of
 from coord._features.locks.hold_state import Phase, state_of
+from coord._features.usage import streams
 from coord._platform.scopes import Scope
 
 
@@ -29,6 +30,8 @@ class LockBlock:
     #: The `Hold`; None while the block waits for the lock.
     hold: Any = None
     pid: int = field(default_factory=os.getpid)
+    #: Set if a generator has entered the block during an ASGI request.
+    origin: streams.Origin | None = None
 
     def abandon(self) -> None:
         """Unregister the block, and release its hold in the background. Idempotent."""
@@ -57,6 +60,8 @@ def _bucket(lock: tuple[object, str]) -> dict[LockBlock, None]:
 def add(block: LockBlock) -> None:
     """Register a block."""
     global _unreleased
+    if block.scope.in_generator:
+        block.origin = streams.record_block()
     if block.scope.exit_stack is not None:
         # After `ExitStack.pop_all()` and `release()`, the `__exit__` of a block may never come.
         if len(_stacked) > _RELEASED_MAX + 2 * _unreleased:

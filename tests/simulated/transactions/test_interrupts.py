@@ -94,8 +94,9 @@ def test_without_a_decision_the_branches_stay_and_the_id_is_logged(group, protoc
 
     tx, databases = begin(group, protocol, WAIT, act)
     started_at = group.now
-    with pytest.raises(SystemExit if is_repeated else KeyboardInterrupt):
+    with pytest.raises((SystemExit, KeyboardInterrupt)) as caught:
         tx.commit()
+    assert caught.type is (SystemExit if is_repeated else KeyboardInterrupt)
     assert group.now - started_at == pytest.approx(0.1 if is_repeated else RESOLVE_SECONDS, abs=0.05)
     assert all(database.prepared for database in databases)
     assert has_logged(caplog, tx)

@@ -1,0 +1,120 @@
+"""The ASGI middleware warns if a dropped generator keeps its lock, and is silent about other open blocks."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import threading
+from contextlib import closing, suppress
+from pathlib import Path
+
+import pytest
+from starlette.concurrency import run_in_threadpool
+from starlette.middleware.base import BaseHTTPMiddleware
+from starlette.requests import ClientDisconnect
+from starlette.responses import StreamingResponse
+
+import coord
+from coord._features.usage import misuse
+from coord._platform.warn_once import WarnOnce
+from coord.contrib import asgi
+from support.node_group import STEADY
+from support.waiting import MAX_WAIT
+
+#: From version 2.4 of ASGI, Starlette expects `send` to report that the client has left.
+versions = pytest.mark.parametrize("version", ["2.3", "2.4"])
+
+
+@pytest.fixture
+def here(tmp_path):
+    with coord.open(data_dir=tmp_path, registry=None, options=STEADY, mode="thread") as here:
+        yield here
+
+
+@pytest.fixture
+def warnings(caplog, monkeypatch):
+    monkeypatch.setattr(misuse, "_warned", WarnOnce())
+    monkeypatch.setattr(asgi, "_CLOSING_SECONDS", 0)
+    return lambda: [record.getMessage() for record in caplog.records if record.name == "coord.usage"]
+
+
+def rows(here, name="export"):
+    with here.lock(name):
+        while True:
+            yield "row"
+
+
+async def request(here, app, version="2.3", leaves=True):
+    """Send a request whose client leaves after the first row, and wait for the middleware's check."""
+    has_left = asyncio.Event()
+
+    async def receive():
+        await has_left.wait()
+        return {"type": "http.disconnect"}
+
+    async def send(message):
+        if has_left.is_set() and version == "2.4":
+            raise OSError
+        if leaves and message.get("body"):
+            has_left.set()
+
+    with suppress(ClientDisconnect):
+        await asgi.Middleware(app, here)({"type": "http", "asgi": {"spec_version": version}}, receive, send)
+    await asyncio.sleep(0.001)  # timers run in order
+
+
+@pytest.mark.parametrize(("version", "is_wrapped"), [("2.3", False), ("2.4", False), ("2.3", True)])
+def test_a_dropped_generator_is_reported_once_and_keeps_its_lock(here, warnings, version, is_wrapped):
+    for name in ("export", "other"):
+        with closing(rows(here, name)) as generator:
+            app = StreamingResponse(generator)
+            if is_wrapped:
+                app = BaseHTTPMiddleware(app, lambda request, call_next: call_next(request))
+            asyncio.run(request(here, app, version))
+            assert here.lock(name).locked()
+    assert [text.startswith("Lock 'export' is still held") for text in warnings()] == [True]
+
+
+@versions
+def test_the_manuals_response_releases_the_lock(here, warnings, version):
+    manual = (Path(__file__).parents[4] / "docs/guides/locks.md").read_text(encoding="utf-8")
+    names = {}
+    exec(re.search(r"## Streamed responses.*?```python\n(.*?)```", manual, re.DOTALL)[1], names)
+    response = names["ClosingResponse"](rows(here))
+    asyncio.run(request(here, response, version))
+    assert (here.lock("export").locked(), warnings()) == (False, [])
+
+
+def test_a_generator_that_outlives_a_complete_response_is_not_reported(here, warnings):
+    async def app(scope, receive, send):
+        await run_in_threadpool(next, generator)
+        await StreamingResponse(iter("ab"))(scope, receive, send)
+
+    with closing(rows(here)) as generator:
+        asyncio.run(request(here, app, leaves=False))
+    assert warnings() == []
+
+
+def test_a_thread_that_outlives_a_stream_is_not_reported(here, warnings):
+    has_lock = threading.Event()
+    is_over = threading.Event()
+    tasks = []
+
+    def work():
+        with closing(rows(here)) as generator:
+            next(generator)
+            has_lock.set()
+            is_over.wait(MAX_WAIT)
+
+    async def app(scope, receive, send):
+        tasks.append(asyncio.create_task(run_in_threadpool(work)))
+        await asyncio.to_thread(has_lock.wait, MAX_WAIT)
+        await StreamingResponse(iter(lambda: "row", None))(scope, receive, send)
+
+    async def main():
+        await request(here, app)
+        is_over.set()
+        await tasks[0]
+
+    asyncio.run(main())
+    assert warnings() == []

@@ -68,6 +68,7 @@ class Commit:
         self._was_cancelled = False
         #: The branches whose commit or rollback has started, and whether it has succeeded.
         self._finished: dict[Branch, bool] = {}
+        self._has_notified = False
 
     @property
     def is_aborted(self) -> bool:
@@ -84,7 +85,10 @@ class Commit:
                 self._commit_locally(self.branches[0])
             else:
                 self._decide(compares, operations)
-            self._finish_branches()  # not left to `end`, which an interrupt could skip at its very start
+            # These steps are not left to `end`, which an interrupt could skip at its very start.
+            self._finish_branches()
+            if not self._is_interrupted:
+                self._notify_group()
         except HeuristicMixed as error:
             self._record_mixed(error)
         except TransactionAborted:
@@ -301,6 +305,11 @@ class Commit:
                 marker.finish(records, status)
 
     def _notify_group(self) -> None:
+        if not self._has_notified:
+            self._send_outcome()
+            self._has_notified = True
+
+    def _send_outcome(self) -> None:
         if self._state == _UNKNOWN and self.is_known:
             self.ledger.send(commands.resolve, self.id)
             self.ledger.mark_in_doubt(self.id)

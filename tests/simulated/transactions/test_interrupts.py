@@ -9,6 +9,7 @@ import pytest
 
 import coord
 from coord._features.transactions.interruption import RESOLVE_SECONDS
+from coord._features.transactions.ledger import TransactionLedger
 from coord._platform import logs
 from coord.testing import Group
 from coord.testing.participants import HookedParticipant
@@ -74,6 +75,15 @@ def test_an_interrupt_leaves_nothing_behind(group, protocol, step, caplog):
         group.kill("a")
         assert group["b"].transactions.in_doubt(timeout=60) == []
         assert bool(group["b"].config.get("k", linearizable=True)) == bool(one.rows)
+
+
+def test_an_interrupted_acknowledgement_is_repeated(group, monkeypatch):
+    tx, _ = begin(group, "2pc", None)
+    with monkeypatch.context() as patch:
+        patch.setattr(TransactionLedger, "close", lambda *arguments, **keywords: (patch.undo(), ctrl_c()))
+        with pytest.raises(KeyboardInterrupt):
+            tx.commit()
+    assert group["a"].transactions.in_doubt() == []
 
 
 @protocols

@@ -9,7 +9,7 @@ from concurrent.futures import Future
 from functools import partial
 from typing import Any, Generic, TypeVar
 
-from coord._features.config.retrying import C, Retry, is_outage
+from coord._features.config.retrying import C, Retry, starts_retries
 from coord._platform.event_loops import outcome_of, running_event_loop, schedule_on_loop
 from coord._platform.logs import Log
 from coord._platform.threads import copy_error
@@ -118,7 +118,7 @@ class AsyncFeed(Generic[C]):
             self._bridge.caller.await_start(None if self._always_retries else -1)
             source = self._open()
         except CoordError as error:
-            if not is_outage(error) or not (self._always_retries or self._is_unattended):
+            if not starts_retries(error) or not (self._always_retries or self._is_unattended):
                 raise
             retry = self._retry = Retry(self._bridge.caller, self._subject, self._open, self._keep, self._fail)
             retry.begin(error)

@@ -14,7 +14,7 @@ from coord._platform import forks
 from coord._platform.logs import Log
 from coord._platform.threads import Dispatcher, copy_error
 from coord._process import delayed
-from coord.errors import ClosedError, CoordError, PermanentError, RetryableError
+from coord.errors import ClosedError, CoordError, ErrorKind, PermanentError, RetryableError, kind_of
 
 _log = Log("coord.config")
 
@@ -34,8 +34,13 @@ class Closable(Protocol):
 C = TypeVar("C", bound=Closable)
 
 
-def is_outage(error: BaseException) -> bool:
+def _is_outage(error: BaseException) -> bool:
     return isinstance(error, RetryableError) and not isinstance(error, PermanentError)
+
+
+def starts_retries(error: CoordError) -> bool:
+    """Return whether the first attempt's error may be temporary. The start limits the retries of a read-only server."""
+    return _is_outage(error) or kind_of(error) == ErrorKind.READ_ONLY
 
 
 @contextmanager
@@ -44,7 +49,7 @@ def suggesting_retry(caller: Caller) -> Iterator[None]:
     try:
         yield
     except CoordError as error:
-        if not is_outage(error) or not (caller.serving.is_loading or caller.serving.is_in_lifespan_startup):
+        if not starts_retries(error) or not (caller.serving.is_loading or caller.serving.is_in_lifespan_startup):
             raise
         remedy = "To let the server start during an outage, open the watch with a callback and retry=True."
         explained = copy_error(error)  # all calls that have waited for a start share its error
@@ -171,7 +176,7 @@ class Retry(Generic[C]):
                 try:
                     self._pass_on(handlers.open())
                 except CoordError as error:
-                    if not is_outage(error):
+                    if not _is_outage(error):
                         raise
                     self._schedule(loop, pid, _PAUSE_SECONDS)
 

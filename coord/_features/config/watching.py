@@ -19,7 +19,7 @@ from coord._consensus.machine import commands
 from coord._consensus.machine.records import KeyChange
 from coord._consensus.machine.values import decode_value
 from coord._features.calls.caller import Caller
-from coord._features.config.retrying import Retry, is_outage
+from coord._features.config.retrying import Retry, starts_retries
 from coord._features.locks.iterations import Iteration
 from coord._features.usage import misuse
 from coord._platform import forks
@@ -224,7 +224,7 @@ class _RetryingSource:
         try:
             self._on_open(attempt_open())
         except CoordError as error:
-            if not is_outage(error):
+            if not starts_retries(error):
                 raise
             self._retry.begin(error)
         return self._handle

@@ -159,6 +159,22 @@ def test_only_an_unlimited_call_retries_a_read_only_server(account, caplog, monk
         assert leading.is_set()
 
 
+def test_a_watch_with_retry_outlasts_a_read_only_server(account, monkeypatch):
+    monkeypatch.setattr(start_threads, "_RETRY_MIN", 0.01)
+    monkeypatch.setattr(start_threads, "_READ_ONLY_SECONDS", 10 * MAX_WAIT)
+    with coord.connect(account.url, timeout=MAX_WAIT) as writer:
+        writer.config["flag"] = 1
+    account.admin(f"ALTER ROLE {account.name} SET default_transaction_read_only = on")
+    here = coord.from_env(endpoints=account.url, registry=None)
+    events = []
+    with ExitStack() as stack:
+        stack.callback(here.stop)
+        here.config.watch("flag", initial=True, callback=events.append, retry=True)
+        account.admin(f"ALTER ROLE {account.name} RESET default_transaction_read_only")
+        until(lambda: events, "the initial value")
+    assert events[0].value == 1
+
+
 @pytest.mark.skipif(PGBOUNCER is None, reason=PGBOUNCER_MISSING)
 def test_a_full_pooler_that_requires_tls_is_not_blamed_on_tls(postgres):
     key = postgres.ask("SHOW ssl_key_file")[0]

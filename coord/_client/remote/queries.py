@@ -78,6 +78,8 @@ class Queries:
         self._not_before = 0.0
         #: The attached member is about to restart, so queries that cannot be retried wait in `_held` for the next one.
         self.member_is_draining = False
+        #: The member to which the client is about to switch. Such queries wait for that too.
+        self._destination: str | None = None
         self._held: list[Query] = []
         self._error: CoordError | None = None
 
@@ -101,6 +103,23 @@ class Queries:
         """Whether any in-flight query cannot safely be retried on another member."""
         return any(query.once for query in self._in_flight.values())
 
+    def prepare_move(self, name: str) -> None:
+        """Send no more queries that cannot be retried, until `take_destination` has returned the member `name`."""
+        self._destination = name
+
+    def take_destination(self) -> str | None:
+        """Return the member that was passed to `prepare_move`, as soon as leaving would lose no query's outcome."""
+        name = self._destination
+        if name is None or self.cannot_move:
+            return None
+        self._release_held()
+        return name
+
+    def _release_held(self) -> None:
+        self._destination = None
+        self._waiting.extendleft(reversed(self._held))
+        self._held.clear()
+
     def to_send(self, now: float) -> list[Query]:
         """Return the queries to send to the attached member now."""
         if now < self._not_before:
@@ -112,7 +131,7 @@ class Queries:
         ]
         while self._waiting and len(self._in_flight) < WINDOW:
             query = self._waiting.popleft()
-            if query.once and self.member_is_draining:
+            if query.once and (self.member_is_draining or self._destination is not None):
                 query.sent = None  # the member may have rejected it
                 self._held.append(query)
                 continue
@@ -149,8 +168,7 @@ class Queries:
         """Requeue in-flight queries for the next member. Queries that cannot be retried fail with OutcomeUnknown."""
         self._not_before = 0.0
         self.member_is_draining = False
-        self._waiting.extendleft(reversed(self._held))
-        self._held.clear()
+        self._release_held()
         in_flight, self._in_flight = self._in_flight, {}
         for query in reversed(in_flight.values()):
             if query.once:

@@ -209,7 +209,7 @@ class RemoteView(ConsensusView):
             if loop.clock() + _RETRY_SECONDS >= deadline:
                 raise Unavailable("the group's leader could not be reached in time. Nothing was changed. Try again.")
             if answer.value:
-                loop.post(partial(self.remote.connection.go_to, answer.value))
+                loop.post(partial(self.remote.queries.prepare_move, answer.value))
             loop.back_off(_RETRY_SECONDS)
 
     # -- the config map

@@ -116,3 +116,19 @@ def test_a_query_abandoned_while_being_sent_is_not_reported_as_unsent() -> None:
     asks, one = Queries(1.0, 100), Late("register", (), lambda answer: None, once=True)
     asks.add(one)
     assert (asks.to_send(0.0), told) == ([one], ["unknown"])
+
+
+def test_a_move_to_the_leader_waits_for_the_queries_that_cannot_be_retried() -> None:
+    asks = Queries(1.0, 100)
+    sent = query(None, once=True)
+    later = query(None, once=True)
+    read = query(None)
+    asks.add(sent)
+    assert asks.to_send(0.0) == [sent]
+    asks.prepare_move("leader")
+    asks.add(later)
+    asks.add(read)
+    assert (asks.take_destination(), asks.to_send(0.1)) == (None, [read])
+    asks.answered(answer(sent.number), 0.2)
+    assert (asks.take_destination(), asks.take_destination()) == ("leader", None)
+    assert asks.to_send(0.3) == [later], "the query must be sent even if the leader has no known address"

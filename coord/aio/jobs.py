@@ -233,6 +233,8 @@ async def _run(
     if key is None:
         key = await _current_key(bridge, job.key) if callable(job.key) else job.key
     run = None if key is None else job.new_run(function, name, key, explicit)
+    if run is not None and run.admission.retries_start(job.timeout):
+        await bridge.request(run.admission.await_start, job.timeout)
     if run is None or await bridge.query(run.is_done):
         return job.report(run)
     report = await execute(bridge, job, run, partial(function.call_async, arguments, keywords, key=run.key))

@@ -60,10 +60,20 @@ class Admission:
         self._new_locks = new_locks
         self._locks: list[Lock] = []
         self._deadline = FOREVER
+        #: The part of the timeout that `await_start` has left, if that was called.
+        self._left_after_start: float | None = None
         #: For an item of a set: the hold of its first lock, if the timer has already acquired that.
         self.slot: Hold | None = None
         #: After the last step: all holds of the run, or none if the job is busy.
         self.holds: list[Hold] = []
+
+    def retries_start(self, timeout: float | None) -> bool:
+        """Return whether the call has to start the coordinator, with a timeout that is long enough for retries."""
+        return self._caller.lifecycle.retries_start_within(timeout_seconds(timeout, self._caller.default_timeout))
+
+    def await_start(self, timeout: float | None) -> None:
+        """Start the coordinator within the call's timeout. The first read would allow only `default_timeout`."""
+        self._left_after_start = self._caller.await_start(timeout)
 
     def acquire(self, waits: bool, timeout: float | None) -> None:
         """Perform the `steps` on this thread."""
@@ -85,6 +95,8 @@ class Admission:
         `waits` is whether the call waits for another worker's run. `timeout` limits all waits. Raises Unavailable if
         the group grants no locks, because "busy" would hide that no other worker is running the job either.
         """
+        if self._left_after_start is not None:
+            timeout = self._left_after_start
         self._deadline = self._store.clock() + timeout_seconds(timeout, self._caller.default_timeout)
         while holds := (yield from self._acquire_all(waits)):
             # The session may have ended during the wait for the last lock.

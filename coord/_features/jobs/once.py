@@ -418,6 +418,8 @@ def _run(
     if key is None:
         key = check_result(job.key(), "once(key=...)") if callable(job.key) else job.key
     run = None if key is None else job.new_run(function, name, key, explicit)
+    if run is not None and run.admission.retries_start(job.timeout):
+        run.admission.await_start(job.timeout)
     if run is None or run.is_done():
         return job.report(run)
     report = execute(job, run, lambda hold: function.call(arguments, keywords, key=run.key, hold=hold))

@@ -82,6 +82,9 @@ class _PartyMembership(Reconciler):
             if refusal is not None and not joined:
                 raise copy_error(refusal)
             return joined
+        except BaseException:
+            joined = False  # an interrupt may arrive after the group has answered
+            raise
         finally:
             if is_new and not joined:
                 self._drop(loop, party)

@@ -8,19 +8,15 @@ on both. The coordinators are covered by every file.
 from __future__ import annotations
 
 import ast
-import dataclasses
 import importlib
-import inspect
 from collections import defaultdict
 from pathlib import Path
 
 import coord
 import coord.aio
-from coord.health import Health
 from real.conformance.entry_points import UNSUPPORTED
+from real.conformance.handles import NOT_HANDLES, handle_classes
 
-#: Public classes that no coordinator creates.
-NOT_HANDLES = {"FenceGuard", "Keys", "MarkableParticipant", "Participant"}
 #: Classes of `coord.aio` whose synchronous counterpart has another name.
 COUNTERPARTS = {"Subscription": "Watch"}
 #: Members that only coord or a framework uses.
@@ -30,17 +26,6 @@ INTERNAL = {
         *("is_over", "notify_again", "put", "take", "when_over", "would_miss"),
     },
 }
-
-
-def handle_classes():
-    found = [Health, *(getattr(module, name) for module in (coord, coord.aio) for name in module.__all__)]
-    return [
-        kind
-        for kind in found
-        if inspect.isclass(kind)
-        and not (issubclass(kind, BaseException | tuple) or dataclasses.is_dataclass(kind))
-        and kind.__name__ not in NOT_HANDLES
-    ]
 
 
 def used_attributes():

@@ -9,7 +9,7 @@ from concurrent.futures import Future
 from functools import partial
 from typing import Any, Generic, TypeVar
 
-from coord._features.config.retrying import C, Retry, starts_retries
+from coord._features.config.retrying import C, Retry, check_known_outage, starts_retries
 from coord._platform.event_loops import outcome_of, running_event_loop, schedule_on_loop
 from coord._platform.logs import Log
 from coord._platform.threads import copy_error
@@ -114,6 +114,8 @@ class AsyncFeed(Generic[C]):
         if self.source is not None or self._retry is not None:
             return  # the previous attempt has just ended
         try:
+            if self._always_retries:
+                check_known_outage(self._bridge.caller)
             # Without retries, a callback gets no second attempt.
             self._bridge.caller.await_start(None if self._always_retries else -1)
             source = self._open()

@@ -6,10 +6,10 @@ import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import Generic, NamedTuple, Protocol, TypeVar
+from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
 from coord._client.loop import Loop
-from coord._features.calls.caller import Caller
+from coord._features.calls.caller import Caller, CallerVar
 from coord._platform import forks
 from coord._platform.logs import Log
 from coord._platform.threads import Dispatcher, copy_error
@@ -85,10 +85,16 @@ class Retry(Generic[C]):
         #: Empty once the retries have ended. The thread that removes the item decides how they end.
         self._pending = [_Handlers(open, on_open, on_failure)]
 
-    def begin(self, error: BaseException) -> None:
+    @property
+    def is_pending(self) -> bool:
+        return bool(self._pending)
+
+    def begin(self, error: CoordError) -> None:
         """Start retrying after the first attempt has raised `error`. Does not block."""
         caller = self._caller
-        _log.warning("%s: %s is not open yet, and opens when the group is back: %s", caller.name, self._subject, error)
+        message = "%s: %s is not open yet. Do not repeat the call, because it opens when the group is back. Cause: %s"
+        _log.warning(message, caller.name, self._subject, error)
+        _LATEST.set(caller, (self, copy_error(error)))
         caller.register(self)
         caller.when_started(self._on_started, self._subject)
         self._start_coordinator()
@@ -188,6 +194,21 @@ class Retry(Generic[C]):
             source.close()
         else:
             _log.info("%s: %s is open now.", self._caller.name, self._subject)
+
+
+#: The latest retry of each coordinator, and the error that started it.
+_LATEST: CallerVar[tuple[Retry[Any], CoordError] | None] = CallerVar(lambda: None, per_run=False)
+
+
+def check_known_outage(caller: Caller) -> None:
+    """Raise the error of a subscription that is still being retried, in place of another one's first attempt.
+
+    Each attempt can take `default_timeout`, so a few of them would exceed a server's limit for its startup.
+    """
+    if (latest := _LATEST.get(caller)) is not None:
+        retry, error = latest
+        if retry.is_pending:
+            raise copy_error(error)
 
 
 def _run_once(thread: Dispatcher, task: Callable[[], None]) -> None:

@@ -19,7 +19,7 @@ from coord._consensus.machine import commands
 from coord._consensus.machine.records import KeyChange
 from coord._consensus.machine.values import decode_value
 from coord._features.calls.caller import Caller
-from coord._features.config.retrying import Retry, starts_retries
+from coord._features.config.retrying import Retry, check_known_outage, starts_retries
 from coord._features.locks.iterations import Iteration
 from coord._features.usage import misuse
 from coord._platform import forks
@@ -222,6 +222,7 @@ class _RetryingSource:
             on_close=self._close,
         )
         try:
+            check_known_outage(self._caller)
             self._on_open(attempt_open())
         except CoordError as error:
             if not starts_retries(error):

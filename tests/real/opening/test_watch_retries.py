@@ -166,3 +166,21 @@ def test_both_sides_of_a_fork_continue_the_retries(outage, monkeypatch):
             os._exit(1)
     assert os.waitpid(child, 0)[1] == 0
     outage.check_recovery()
+
+
+@pytest.mark.parametrize("form", ["sync", "async"])
+def test_further_watches_do_not_wait_for_a_known_outage(outage, form, caplog):
+    first = SimpleQueue()
+    outage.here.config.watch("flags/o", callback=first.put, retry=True)
+    outage.error = coord.Unavailable("the error of another attempt")
+
+    def check(watch):
+        until(lambda: len(warnings()) == 2, "the second watch's warning")
+        assert "the store is away" in warnings()[1]
+        outage.check_recovery()
+        assert first.get(timeout=MAX_WAIT).key == "flags/old"
+
+    def warnings():
+        return [message for message in caplog.messages if "is not open yet" in message]
+
+    use(outage, form, check, retry=True)

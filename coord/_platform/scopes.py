@@ -49,11 +49,15 @@ class Scope:
         self._instruction = frame.f_lasti
         #: The thread that entered the block.
         self.thread = threading.current_thread()
-        self.in_generator = bool(frame.f_code.co_flags & CO_GENERATOR)
+        in_generator = bool(frame.f_code.co_flags & CO_GENERATOR)
         #: The block is in a `@contextmanager`, so it encloses the `with` statement that uses that.
-        self.is_wrapped = self.in_generator and _module(frame.f_back) == "contextlib"
+        self.is_wrapped = in_generator and _module(frame.f_back) == "contextlib"
         # A generator loses its callers when it is suspended, so record them now. An ordinary function keeps them.
-        self._callers = _callers(frame) if self.in_generator or _module(frame) == "contextlib" else None
+        self._callers = _callers(frame) if in_generator or _module(frame) == "contextlib" else None
+        #: The block is in a generator that its consumer may drop, either directly or through a `@contextmanager`.
+        self.may_be_dropped = in_generator
+        if self.is_wrapped and self._callers is not None:
+            self.may_be_dropped = len(self._callers.generators) > 1  # the first is the context manager itself
         _add_to_context(self)
 
     def is_left_by(self, caller: FrameType) -> bool:

@@ -61,6 +61,8 @@ class Bridge:
         _CALLBACKS.get(self.caller).add(self.callbacks)
         self.callbacks.bind()
         self._pools: dict[tuple[int, str], ThreadPoolExecutor] = {}
+        #: The calls that retry the start on threads of their own. Further calls use a pool, which limits the threads.
+        self._starting: set[object] = set()
         #: The loop whose end releases the threads.
         self._loop: Loop | None = None
 
@@ -119,9 +121,14 @@ class Bridge:
         seconds, started_at = self.caller.default_timeout if timeout is None else in_seconds(timeout), clock()
         if not isinstance(seconds, int | float) or not 0 <= seconds < float("inf"):
             return await self.call(function, timeout=timeout)
-        if self.caller.lifecycle.retries_start_within(seconds):
+        if self.caller.lifecycle.retries_start_within(seconds) and len(self._starting) < THREADS:
             # A pool thread cannot be cancelled, and would block the process's exit until the timeout.
-            return await self.wait(partial(function, timeout=timeout))
+            call = partial(function, timeout=timeout)
+            try:
+                self._starting.add(call)
+                return await self.wait(call)
+            finally:
+                self._starting.discard(call)
 
         def run() -> T:
             queued = clock() - started_at

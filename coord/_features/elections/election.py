@@ -168,8 +168,9 @@ class Election:
         ended, its result or exception is discarded and the candidate campaigns again. If this call has to start the
         coordinator, it retries while the group is unavailable, like `Coordinator.wait`.
 
-        Returns the result of `fn`, or None if another thread calls `close` or `resign` while this thread waits. Raises
-        the exception from `fn`, Moved, or the error that stopped the member. In all cases the candidate has resigned.
+        Returns the result of `fn`, or None if another thread calls `close` or `resign` while this thread waits, for
+        the election or in an iteration over a watch. Raises the exception from `fn`, Moved, or the error that stopped
+        the member. In all cases the candidate has resigned.
         Raises TypeError if `fn` is a coroutine or generator function, or returns an awaitable or a generator.
         """
         check_sync(fn, "Election.run")

@@ -60,7 +60,7 @@ def _bucket(lock: tuple[object, str]) -> dict[LockBlock, None]:
 def add(block: LockBlock) -> None:
     """Register a block."""
     global _unreleased
-    if block.scope.in_generator:
+    if block.scope.may_be_dropped:
         block.origin = streams.record_block()
     if block.scope.exit_stack is not None:
         # After `ExitStack.pop_all()` and `release()`, the `__exit__` of a block may never come.

@@ -192,3 +192,21 @@ def test_only_a_loss_interrupts_a_leader_only_call(here, cause):
             election.resign()
             here.config["requests/a"] = 1
             assert result.result(MAX_WAIT) == "requests/a"
+
+
+def test_a_loop_that_catches_the_error_waits_again(here):
+    opened = Future()
+
+    def work(leadership):
+        with here.config.watch("requests/") as events:
+            leadership.release()
+            with pytest.raises(coord.LeadershipLost):
+                next(events)
+            opened.set_result(events)
+            return next(events).key
+
+    _, function = lead(here, work)
+    events = opened.result(MAX_WAIT)
+    until(lambda: events._bell._waiting or function.outcome.done(), "the second wait")
+    here.config["requests/a"] = 1
+    assert function.outcome.result(MAX_WAIT) == "requests/a"

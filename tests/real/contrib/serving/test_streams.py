@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 import threading
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -118,3 +118,25 @@ def test_a_thread_that_outlives_a_stream_is_not_reported(here, warnings):
 
     asyncio.run(main())
     assert warnings() == []
+
+
+@pytest.mark.parametrize("owner", ["generator", "exit stack"])
+def test_a_context_manager_is_reported_only_inside_a_generator(here, warnings, owner):
+    @contextmanager
+    def device():
+        with here.lock("device"):
+            yield
+
+    def frames():
+        with device():
+            yield from iter(lambda: "frame", None)
+
+    async def app(scope, receive, send):
+        if owner == "exit stack":
+            await run_in_threadpool(stack.enter_context, device())
+        rows = stack.enter_context(closing(frames())) if owner == "generator" else iter(lambda: "row", None)
+        await StreamingResponse(rows)(scope, receive, send)
+
+    with ExitStack() as stack:
+        asyncio.run(request(here, app))
+    assert len(warnings()) == (owner == "generator")

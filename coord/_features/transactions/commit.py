@@ -8,7 +8,7 @@ an interrupt, it first asks the group for the outcome.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from functools import partial
 
 from coord._consensus.machine import commands, fields, replies
@@ -16,8 +16,8 @@ from coord._consensus.machine.commands import Command
 from coord._consensus.machine.transaction_table import ABORTED, COMMITTED, INTENT
 from coord._features.calls.caller import Caller
 from coord._features.calls.config_writes import outcome
-from coord._features.transactions.commit_hooks import run_commit_hooks
-from coord._features.transactions.interruption import RESOLVE_SECONDS, Interruption, warn_about_unfinished
+from coord._features.transactions.ending import Ending
+from coord._features.transactions.interruption import RESOLVE_SECONDS
 from coord._features.transactions.ledger import ledger_of
 from coord._features.transactions.participants.base import BEST_EFFORT, MARKABLE, RECOVERABLE
 from coord._features.transactions.participants.driver_errors import is_transient_for_participant
@@ -63,11 +63,7 @@ class Commit:
         self._blocking_intent = ""
         self._pins = False
         self._mixed: HeuristicMixed | None = None
-        self._interruption = Interruption()
-        #: Whether a closing event loop has cancelled a database call. Later calls still work.
-        self._was_cancelled = False
-        #: The branches whose commit or rollback has started, and whether it has succeeded.
-        self._finished: dict[Branch, bool] = {}
+        self._ending = Ending(self.id, self.branches, self.ledger.loop.clock)
         self._has_notified = False
 
     @property
@@ -86,17 +82,17 @@ class Commit:
             else:
                 self._decide(compares, operations)
             # These steps are not left to `end`, which an interrupt could skip at its very start.
-            self._finish_branches()
-            if not self._is_interrupted:
+            self._ending.finish_branches(self._finish)
+            if not self._ending.is_interrupted:
                 self._notify_group()
         except HeuristicMixed as error:
             self._record_mixed(error)
         except TransactionAborted:
             raise
         except BaseException as error:
-            if self._interruption.postpone(error) or not isinstance(error, Exception):
+            if self._ending.interruption.postpone(error) or not isinstance(error, Exception):
                 return  # `end` raises it
-            self._was_cancelled = isinstance(error, ClosedError)
+            self._ending.was_cancelled = isinstance(error, ClosedError)
             if self._state == ABORTED:
                 of_group = isinstance(error, CoordError)
                 retryable = (
@@ -117,7 +113,7 @@ class Commit:
         self.is_known = True
         self._pins = any(compare[0] == commands.COMPARE_HOLD for compare in compares)
         for branch in self.branches:
-            branch.participant.tpc_prepare()
+            self._ending.prepare(branch)
         records = TransactionRecords(self._caller, self._timeout)
         marker = next(iter(self.of(MARKABLE)), None)
         if marker is None:
@@ -127,8 +123,10 @@ class Commit:
         state = self._propose(records, compares, operations)
         if state == INTENT and marker is not None:
             with records.timeout_paused():
-                marker.table.mark(self.id)
+                self._ending.call(partial(marker.table.mark, self.id))
+                self._ending.deciding = marker
                 self._commit_locally(marker)
+                self._ending.deciding = None
             self._record_marker_commit(records, marker)
         elif state == COMMITTED:
             self._state = COMMITTED
@@ -170,7 +168,7 @@ class Commit:
         """Commit the one database whose local commit decides the whole transaction."""
         self._state = _UNKNOWN
         try:
-            branch.participant.tpc_commit()
+            self._ending.call(branch.participant.tpc_commit)
         except (TransactionAborted, HeuristicMixed):
             self._state = ABORTED
             raise
@@ -189,61 +187,40 @@ class Commit:
 
     def end(self) -> None:
         """Finish the branches whose outcome is known, and release the connections. May raise HeuristicMixed."""
+        ending = self._ending
         try:
-            with ExitStack() as cleanup:  # an interrupt in one step must not leak the other connections
-                for branch in reversed(self.branches):
-                    cleanup.callback(self._interruption.run, partial(self._release, branch))
-                cleanup.callback(self._notify_group)
-                if not self._is_interrupted:
-                    self._interruption.run(self._finish_branches)
-                if self._is_interrupted:
-                    self._interruption.run(self._finish_interrupted)
-            if self._is_interrupted and self.is_known and self._state != _UNKNOWN:
-                self._interruption.run(self._await_notification)
+            ending.end(
+                learn_outcome=self._learn_outcome, finish=self._finish, report=self._notify_group, release=self._release
+            )
+            if ending.is_interrupted and self.is_known and self._state != _UNKNOWN:
+                ending.interruption.run(self._await_notification)
             if self._state == COMMITTED:
-                self._interruption.run(partial(run_commit_hooks, [branch.participant for branch in self.branches]))
+                ending.run_commit_hooks()
         finally:
             if self._mixed is not None:
-                if isinstance(self._interruption.error, Exception | None):
+                if isinstance(ending.interruption.error, Exception | None):
                     raise self._mixed
                 _log.error("%s", self._mixed)  # an exit must propagate unchanged
-            self._interruption.reraise()
-
-    @property
-    def _is_interrupted(self) -> bool:
-        return self._interruption.error is not None or self._was_cancelled
-
-    def _finish_interrupted(self) -> None:
-        """Determine the outcome if it is unknown, and finish the branches that the interrupt has left."""
-        try:
-            # Once a branch has been finished without the outcome, only recovery may act on a commit.
-            if self._state == _UNKNOWN and self.is_known and not self._finished:
-                with ignoring(Exception):  # the warning below reports the consequence
-                    self._learn_outcome()
-            for branch in self.of(RECOVERABLE):
-                if not self._finished.get(branch):
-                    self._finished.pop(branch, None)
-            self._finish_branches()
-        finally:
-            if self.is_known:
-                warn_about_unfinished(
-                    self.id, [branch.name for branch in self.of(RECOVERABLE) if not self._finished.get(branch)]
-                )
+            ending.interruption.reraise()
 
     def _learn_outcome(self) -> None:
         """Get the group's decision as recovery does, which aborts the transaction unless it has committed."""
-        records = TransactionRecords(self._caller, RESOLVE_SECONDS)
-        marker = next(iter(self.of(MARKABLE)), None)
-        if marker is None:
-            state = records.resolve(self.id)[0]
-        else:
-            with records.timeout_paused():
-                self._finished[marker] = self._finish(marker)
-            if not self._finished[marker]:
-                return  # the connection could still see its own uncommitted marker
-            state = marker.finish(records, records.status(self.id))
-        if state in (COMMITTED, ABORTED):
-            self._state = state
+        if self._state != _UNKNOWN or not self.is_known:
+            return
+        with ignoring(Exception):  # the warning about unfinished branches reports the consequence
+            records = TransactionRecords(self._caller, RESOLVE_SECONDS)
+            marker = next(iter(self.of(MARKABLE)), None)
+            if marker is None:
+                state = records.resolve(self.id)[0]
+            else:
+                with records.timeout_paused():
+                    self._ending.finish_branch(marker, self._finish)
+                if not self._ending.is_finished(marker):
+                    return  # the connection could still see its own uncommitted marker
+                state = marker.finish(records, records.status(self.id))
+            if state in (COMMITTED, ABORTED):
+                self._state = state
+                self._ending.deciding = None
 
     def _await_notification(self) -> None:
         """Wait until the group has released the transaction's keys and locks, because the process may exit next."""
@@ -252,12 +229,6 @@ class Commit:
 
     def _release(self, branch: Branch) -> None:
         self._attempt(branch, partial(branch.participant.release, self._state == COMMITTED))
-
-    def _finish_branches(self) -> None:
-        for branch in self.branches:
-            if branch not in self._finished:
-                self._finished[branch] = False
-                self._finished[branch] = self._finish(branch)
 
     def _finish(self, branch: Branch) -> bool:
         participant, guarantee = branch.participant, branch.guarantee
@@ -318,18 +289,17 @@ class Commit:
             self.ledger.send(commands.resolve, self.id, self._intent, self._state == COMMITTED)
         counted = "mixed" if self._mixed else "in_doubt" if self._state == _UNKNOWN else self._state
         committed = self.of(RECOVERABLE) if self._state == COMMITTED else []
-        finished = [branch.key for branch in committed if self._finished.get(branch)]
+        finished = [branch.key for branch in committed if self._ending.is_finished(branch)]
         immediately = self._pins and bool(finished)
         self.ledger.close(self.id, finished, known=self.is_known, outcome=counted, immediately=immediately)
 
     def _attempt(self, branch: Branch, step: Callable[[], None]) -> bool:
         try:
-            step()
+            self._ending.call(step)
         except HeuristicMixed as error:
             self._record_mixed(error)
         except Exception as error:
             reraise_interrupt(error)
-            self._was_cancelled |= isinstance(error, ClosedError)
             _log.warning(
                 "Transaction %s is %s, but finishing it at resource %r failed: %s",
                 self.id,

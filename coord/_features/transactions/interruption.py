@@ -1,16 +1,10 @@
-"""Postpones the first interrupt of a commit, so that the commit can finish its prepared branches.
-
-A prepared branch keeps its rows and tables locked. After a SIGTERM, there may be no process left to recover it.
-"""
+"""Postpones the first interrupt of a commit, so that the commit can finish its prepared branches."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
 from coord._platform.interrupts import interrupt_in
-from coord._platform.logs import Log
-
-_log = Log("coord.transactions")
 
 #: Seconds for which an interrupted commit waits for the group.
 RESOLVE_SECONDS = 2.0
@@ -24,7 +18,7 @@ class Interruption:
 
     def postpone(self, error: BaseException) -> bool:
         """Keep the interrupt in `error`, and return whether there is one. A second interrupt is raised instead."""
-        interrupt = interrupt_in(error) if isinstance(error, Exception) else error
+        interrupt = as_interrupt(error)
         if interrupt is None:
             return False
         earlier = self.error
@@ -46,11 +40,6 @@ class Interruption:
             raise self.error
 
 
-def warn_about_unfinished(id: str, resources: list[str]) -> None:
-    if resources:
-        _log.warning(
-            "Transaction %s was interrupted, and may still be prepared at %s. Its rows and tables stay locked until "
-            "recovery finishes it. Keep or start a process that has called transactions.register() for each resource.",
-            id,
-            ", ".join(map(repr, resources)),
-        )
+def as_interrupt(error: BaseException) -> BaseException | None:
+    """Return the exit or the signal handler's exception in `error`, or None."""
+    return interrupt_in(error) if isinstance(error, Exception) else error

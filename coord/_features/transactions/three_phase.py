@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Sequence
-from contextlib import ExitStack
 from datetime import timedelta
 from functools import partial
 from types import TracebackType
@@ -17,19 +16,19 @@ from coord._consensus.paxos.three_phase import ABORT, COMMIT, VOTED_NO, YES
 from coord._durations import in_seconds
 from coord._features.calls.caller import Caller
 from coord._features.register import check_frames
-from coord._features.transactions.commit_hooks import run_commit_hooks
-from coord._features.transactions.interruption import RESOLVE_SECONDS, Interruption, warn_about_unfinished
+from coord._features.transactions.ending import Ending
+from coord._features.transactions.interruption import RESOLVE_SECONDS
 from coord._features.transactions.ledger import ledger_of
 from coord._features.transactions.participants.adapt import adapt
 from coord._features.transactions.recovery import Branch, check_name
 from coord._features.transactions.registry import Transactions, is_registered
 from coord._features.transactions.three_phase_participant import branch_id, is_retryable, require_recoverable
 from coord._member.replica import Replica
+from coord._platform.interrupts import reraise_interrupt
 from coord._platform.logs import Log, clean_up
 from coord._platform.strings import plain
 from coord._platform.threads import Waiter
 from coord.errors import (
-    ClosedError,
     ConfigurationError,
     HeuristicMixed,
     QuotaExceeded,
@@ -93,9 +92,7 @@ class ThreePhaseTransaction:
         self._state = ABORT
         #: Receives the outcome and its reason, once the protocol has started.
         self._decision: Waiter | None = None
-        self._interruption = Interruption()
-        #: The branches whose commit or rollback has started, and whether it has succeeded.
-        self._finished: dict[Branch, bool] = {}
+        self._ending = Ending(self.id, self._branches, self._loop.clock)
 
     def enlist(self, resource: T, *, name: str) -> T:
         """Enlist a resource, as in `DistributedTransaction.enlist`. The resource must support prepared transactions,
@@ -147,11 +144,12 @@ class ThreePhaseTransaction:
         self._check_open()
         try:
             reason = self._decide()
-            self._finish_branches()  # not left to `_end`, which an interrupt could skip at its very start
+            # This step is not left to `_end`, which an interrupt could skip at its very start.
+            self._ending.finish_branches(self._finish)
         except HeuristicMixed:
             raise
         except BaseException as error:
-            if self._interruption.postpone(error) or not isinstance(error, Exception):
+            if self._ending.interruption.postpone(error) or not isinstance(error, Exception):
                 return  # `_end` raises it
             if self._state == ABORT:
                 raise TransactionAborted(str(error).partition("; ")[0] or repr(error), is_retryable(error)) from error
@@ -218,7 +216,7 @@ class ThreePhaseTransaction:
             if not started.wait(deadline - loop.clock()):
                 raise TimeoutError("this member's disk did not respond in time")
             for branch in self._branches:
-                branch.participant.tpc_prepare()
+                self._ending.prepare(branch)
         except BaseException:
             loop.post(partial(commits.vote, self.id, (), f"its coordinator {VOTED_NO}"))
             raise
@@ -248,47 +246,34 @@ class ThreePhaseTransaction:
     def _end(self) -> None:
         self._done = True
         try:
-            with ExitStack() as cleanup:  # an interrupt in one step must not leak the other connections
-                for branch in reversed(self._branches):
-                    cleanup.callback(self._interruption.run, partial(clean_up, _log, partial(self._release, branch)))
-                cleanup.callback(self._count)
-                if self._interruption.error is None:
-                    self._interruption.run(self._finish_branches)
-                if self._interruption.error is not None:
-                    self._interruption.run(self._finish_interrupted)
+            self._ending.end(
+                learn_outcome=self._learn_outcome, finish=self._finish, report=self._count, release=self._release
+            )
             if self._state == COMMIT:
-                self._interruption.run(partial(run_commit_hooks, [branch.participant for branch in self._branches]))
+                self._ending.run_commit_hooks()
         finally:
-            self._interruption.reraise()
+            self._ending.interruption.reraise()
 
     def _count(self) -> None:
         ledger_of(self._caller).count("in_doubt" if self._state == YES else self._state.decode())
 
     def _release(self, branch: Branch) -> None:
-        branch.participant.release(self._state == COMMIT)
+        clean_up(_log, partial(branch.participant.release, self._state == COMMIT))
 
-    def _finish_interrupted(self) -> None:
+    def _learn_outcome(self) -> None:
+        if self._state == YES:
+            self._await_decision(RESOLVE_SECONDS)
+
+    def _finish(self, branch: Branch) -> bool:
+        if self._state == YES:
+            return False
+        participant = branch.participant
         try:
-            if self._state == YES:
-                self._await_decision(RESOLVE_SECONDS)
-            self._finished = {branch: True for branch, is_done in self._finished.items() if is_done}
-            self._finish_branches()
-        finally:
-            if self._decision is not None:
-                warn_about_unfinished(self.id, [one.name for one in self._branches if not self._finished.get(one)])
-
-    def _finish_branches(self) -> None:
-        for branch in self._branches:
-            if self._state != YES and branch not in self._finished:
-                self._finished[branch] = False
-                clean_up(_log, partial(self._finish, branch))
-
-    def _finish(self, branch: Branch) -> None:
-        finish = branch.participant.tpc_commit if self._state == COMMIT else branch.participant.tpc_rollback
-        try:
-            finish()
-        except ClosedError:
-            finish()  # a closing event loop has cancelled the call, but still runs later calls
-        self._finished[branch] = True
+            self._ending.call(participant.tpc_commit if self._state == COMMIT else participant.tpc_rollback)
+        except Exception as error:
+            reraise_interrupt(error)
+            _log.exception("Finishing transaction %s at resource %r failed.", self.id, branch.name)
+            return False
         if (paxos := self._registers.paxos) is not None:
             self._loop.post(partial(paxos.commits.finished, self.id, (branch.key,)))
+        return True

@@ -71,7 +71,10 @@ _OF_PROTOCOL_2 = {
     '"abort" is forgotten': Edit(DecisionTable, "marked", "outcome = 'commit'", "id != 'identity'"),
     '"abort" is not written': Edit(DecisionTable, "decide", 'self._write(_INSERT, id, "abort")', "return False"),
     "a prepare that did not happen is trusted": Edit(
-        Commit, "_decide", "branch.participant.tpc_prepare()", "self._attempt(branch, branch.participant.tpc_prepare)"
+        Commit,
+        "_decide",
+        "self._ending.prepare(branch)",
+        "self._attempt(branch, partial(self._ending.prepare, branch))",
     ),
     "after a commit that fails the others are rolled back": Edit(
         Commit, "_finish", "return done", "self._state = self._state if done else ABORTED; return done"

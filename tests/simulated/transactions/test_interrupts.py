@@ -8,6 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 import coord
+from coord._features.transactions.ending import HANG_SECONDS
 from coord._features.transactions.interruption import RESOLVE_SECONDS
 from coord._features.transactions.ledger import TransactionLedger
 from coord._platform import logs
@@ -35,15 +36,25 @@ def ctrl_c():
     raise KeyboardInterrupt
 
 
-def begin(group, protocol, step, act=ctrl_c):
-    """Return a transaction and its two databases. `act` is called once, at `step` of the first database."""
+def hang(group):
+    group.run(2 * HANG_SECONDS)
+    ctrl_c()
+
+
+def begin(group, protocol, step, act=ctrl_c, afterwards=lambda now: None):
+    """Return a transaction and its two databases.
+
+    `act` is called once, at `step` of the first database. `afterwards` is called with each of its later steps.
+    """
     node = group["a"]
     databases = [Database("one", "1", protocol == "marker"), Database("two", "2", False)]
     acts = [act]
     tx = node.transaction(protocol="3pc", participants=["b", "c"]) if protocol == "3pc" else node.transaction()
 
     def hook(now):
-        if now == step and acts:
+        if not acts:
+            afterwards(now)
+        elif now == step:
             acts.pop()()
         elif now == "after tpc_prepare" and step == WAIT:
             group.after(1e-6, act)
@@ -75,6 +86,61 @@ def test_an_interrupt_leaves_nothing_behind(group, protocol, step, caplog):
         group.kill("a")
         assert group["b"].transactions.in_doubt(timeout=60) == []
         assert bool(group["b"].config.get("k", linearizable=True)) == bool(one.rows)
+
+
+@protocols
+def test_a_hanging_commit_is_left_to_recovery(group, protocol, caplog):
+    steps = []
+    tx, databases = begin(group, protocol, "before tpc_commit", lambda: hang(group), steps.append)
+    with pytest.raises(KeyboardInterrupt):
+        tx.commit()
+    assert steps == ["before release", "after release"]
+    assert all(database.prepared for database in databases)
+    assert has_logged(caplog, tx)
+    assert group["a"].transactions.status(tx.id).state == "committed"
+
+
+def test_a_hanging_marker_database_is_not_asked_for_the_outcome(group, caplog):
+    steps = []
+    tx, (_, two) = begin(group, "marker", "before tpc_commit", lambda: hang(group), steps.append)
+    with pytest.raises(KeyboardInterrupt):
+        tx.commit()
+    assert "before decide" not in steps
+    assert two.prepared
+    assert has_logged(caplog, tx)
+    assert "unfinished at 'one', 'two'" in caplog.text
+
+
+@protocols
+def test_after_a_hanging_prepare_the_open_branches_are_rolled_back(group, protocol):
+    steps = []
+    tx, _ = begin(group, protocol, "before tpc_prepare", lambda: hang(group), steps.append)
+    with pytest.raises(KeyboardInterrupt):
+        tx.commit()
+    assert "after tpc_rollback" in steps
+
+
+def test_after_a_hanging_commit_a_best_effort_branch_still_commits(group):
+    tx, _ = begin(group, "2pc", "before tpc_commit", lambda: hang(group))
+    mail = Mock(["commit", "rollback"])
+    tx.enlist(mail, name="mail", mode="best effort")
+    with pytest.raises(KeyboardInterrupt):
+        tx.commit()
+    assert [call[0] for call in mail.method_calls] == ["commit"]
+
+
+@pytest.mark.parametrize("protocol", ["2pc", "marker", "3pc"])
+def test_the_id_is_logged_before_the_next_database_call(group, protocol, caplog):
+    logged = []
+
+    def read_log(now):
+        logs.flush(MAX_WAIT)
+        logged.append(tx.id in caplog.text)
+
+    tx, _ = begin(group, protocol, "before tpc_commit", afterwards=read_log)
+    with pytest.raises(KeyboardInterrupt):
+        tx.commit()
+    assert logged[0]
 
 
 def test_an_interrupted_acknowledgement_is_repeated(group, monkeypatch):

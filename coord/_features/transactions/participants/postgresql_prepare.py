@@ -31,6 +31,8 @@ class Prepared(PostgresTransaction):
     """A participant that uses PREPARE TRANSACTION."""
 
     guarantee = RECOVERABLE
+    #: `release` rolls back a transaction that is still open, so an interrupted prepare needs no `tpc_rollback`.
+    rolls_back_on_release = True
     #: PREPARE TRANSACTION was sent, and not refused.
     _may_be_prepared = False
 

@@ -3,7 +3,7 @@
 A prepared branch keeps its rows and tables locked, and after a SIGTERM there may be no process left to recover it. An
 interrupted commit therefore still finishes its branches. However, a database call cannot be given a timeout here:
 some connections belong to their thread, and the application would get back a connection that is still in use. So the
-transaction's ID is logged first, and prepared branches are left to recovery once a database has been seen to hang.
+transaction's ID is logged first, and a call that has been seen to hang is not repeated.
 """
 
 from __future__ import annotations
@@ -79,6 +79,11 @@ class Ending:
     def is_interrupted(self) -> bool:
         return self.interruption.error is not None or self.was_cancelled
 
+    @property
+    def _is_exit_from_hang(self) -> bool:
+        """Whether Ctrl-C or a stop has interrupted a hanging database."""
+        return self._has_hung and not isinstance(self.interruption.error, Exception | None)
+
     def is_finished(self, branch: Branch) -> bool:
         return self._progress_of(branch) is _Progress.FINISHED
 
@@ -137,22 +142,25 @@ class Ending:
 
     def run_commit_hooks(self) -> None:
         """Run the commit hooks, unless an exit has interrupted a hanging database, which a hook may call again."""
-        if not self._has_hung or isinstance(self.interruption.error, Exception | None):
+        if not self._is_exit_from_hang:
             self.interruption.run(partial(run_commit_hooks, [branch.participant for branch in self._branches]))
 
     def _finish_interrupted(self, learn_outcome: Callable[[], object], finish: Finish) -> None:
         try:
             self._announce()
+            was_finishing = not all(self._progress_of(branch) in _UNTRIED for branch in self._branches)
             # Once a branch has been finished without the outcome, only recovery may act on a commit.
-            if not self._has_hung and all(self._progress_of(branch) in _UNTRIED for branch in self._branches):
+            if not (self._has_hung or was_finishing):
                 learn_outcome()
+            # The other databases may hang in the same step, for example because they share a server.
+            is_hurried = was_finishing and self._is_exit_from_hang
             for branch in self._branches:
-                if self._is_due(branch):
+                if self._is_due(branch, is_hurried):
                     self.finish_branch(branch, finish)
         finally:
             self._warn(_UNFINISHED)
 
-    def _is_due(self, branch: Branch) -> bool:
+    def _is_due(self, branch: Branch, is_hurried: bool) -> bool:
         """Return whether to finish `branch` after an interrupt.
 
         An open branch is finished even if a database hangs. Otherwise its changes would be lost after a commit, or
@@ -161,6 +169,8 @@ class Ending:
         progress = self._progress_of(branch)
         if progress is _Progress.PREPARING and not getattr(branch.participant, "rolls_back_on_release", False):
             return True
+        if progress is _Progress.PREPARED:
+            return not is_hurried
         return progress is _Progress.OPEN or (progress in _MAYBE_PREPARED and not self._has_hung)
 
     def _announce(self) -> None:

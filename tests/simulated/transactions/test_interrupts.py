@@ -185,3 +185,16 @@ def test_an_interrupted_best_effort_commit_is_not_repeated_and_does_not_replace_
     with pytest.raises(KeyboardInterrupt):
         tx.commit()
     assert [call[0] for call in mail.method_calls] == ["commit", "rollback"]
+
+
+def test_after_a_hanging_prepare_the_other_prepared_branches_are_rolled_back(group):
+    def hook(now):
+        if now == "before tpc_prepare":
+            assert all(database.prepared for database in databases)
+            hang(group)
+
+    tx, databases = begin(group, "2pc", "never")
+    tx.enlist(HookedParticipant(Database("slow", "3", False).connect(), hook), name="slow")
+    with pytest.raises(KeyboardInterrupt):
+        tx.commit()
+    assert not any(database.prepared for database in databases)

@@ -419,7 +419,7 @@ def test_a_hold_is_lost_with_its_session(here, name, lose_session):
     released = take(here, f"{name}-2")
     released.on_lost(lambda reason: reasons.put("after a release"))
     released.release()
-    released._was_lost(released._request, "expired")  # the session may end just before the release is sent
+    released._state.lose("expired")  # the session may end just before the release is sent
     hold = lock.acquire()
     token, sequencer = hold.token, hold.sequencer
     hold.on_lost(lambda reason: 1 / 0)

@@ -51,7 +51,7 @@ CONFIG = {
     "update": "(self, key, fn, *, default=None, timeout=None)",
     "transaction": "(self, *, timeout=None)",
     "watch": "(self, prefix='', *, from_revision=None, initial=True, conflate=True, timeout=None, callback=None, "
-    "exact=False, on_end=None)",
+    "exact=False, on_end=None, retry=False)",
     "snapshot": "(self)",
     "age": "(self)",
     "pop": "(self, key, *default)",

@@ -267,7 +267,8 @@ def test_async_calls_that_retry_use_a_limited_number_of_threads(stuck, monkeypat
         await asyncio.to_thread(here.stop)
         errors = await asyncio.gather(*tasks, return_exceptions=True)
         assert len(threads) <= 4
-        assert all(isinstance(error, coord.ClosedError) for error in errors)
+        # A call whose attempt fails during the stop raises the error of that attempt.
+        assert all(isinstance(error, coord.ClosedError | coord.Unavailable) for error in errors)
 
     asyncio.run(main())
 

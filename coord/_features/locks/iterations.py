@@ -25,12 +25,17 @@ class Iteration:
     def __init__(self, caller: Caller) -> None:
         self._caller = caller
         #: The holds whose work already had to stop. The subscription belongs to their cleanup, which may wait.
-        self._exempt = _stopped_holds()
+        self._exempt = [hold for work in enclosing_works() if (hold := work.hold) and _must_stop(work, hold)]
 
     def wait(self, waits: Waitable, is_ready: Callable[[], bool], seconds: float | None) -> object:
         """Wait like `wait_for_update`. Without a timeout, also raise an error if an enclosing function must stop."""
         works = shortening_works() if seconds in (None, math.inf) else []
-        holds = {work: hold for work in works if (hold := work.own_hold()) and hold not in self._exempt}
+        # A function that has been shown the signal is cleaning up, or has caught the error and must not spin.
+        holds = {
+            work: hold
+            for work in works
+            if (hold := work.own_hold()) and hold not in self._exempt and work.thread not in hold.losses.threads
+        }
 
         def is_over() -> bool:
             # The signal is read first, so that a change which has preceded it is still delivered.
@@ -38,7 +43,6 @@ class Iteration:
             if is_ready():
                 return True
             if stopped:
-                self._exempt = _stopped_holds()  # a loop that catches the error and continues must not spin
                 report_stopping(stopped[0])
                 raise with_kind(ErrorKind.ITERATION_STOPPED, _error_of(stopped[0]))
             return False
@@ -47,10 +51,6 @@ class Iteration:
             for hold in holds.values():
                 stack.enter_context(hold.stopping.listening(partial(wake, waits)))
             return wait_for_update(self._caller, waits, is_over, seconds)
-
-
-def _stopped_holds() -> list[WorkHold]:
-    return [hold for work in enclosing_works() if (hold := work.hold) and _must_stop(work, hold)]
 
 
 def _must_stop(work: RunningWork, hold: WorkHold) -> bool:

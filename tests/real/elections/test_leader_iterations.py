@@ -210,3 +210,20 @@ def test_a_loop_that_catches_the_error_waits_again(here):
     until(lambda: events._bell._waiting or function.outcome.done(), "the second wait")
     here.config["requests/a"] = 1
     assert function.outcome.result(MAX_WAIT) == "requests/a"
+
+
+def test_a_function_that_has_seen_the_signal_keeps_waiting_on_an_earlier_watch(here):
+    opened = Future()
+
+    def work(leadership):
+        with here.config.watch("requests/") as events:
+            leadership.release()
+            assert leadership.stopping.wait(MAX_WAIT)
+            opened.set_result(events)
+            return next(events).key
+
+    _, function = lead(here, work)
+    events = opened.result(MAX_WAIT)
+    until(lambda: events._bell._waiting or function.outcome.done(), "the wait")
+    here.config["requests/a"] = 1
+    assert function.outcome.result(MAX_WAIT) == "requests/a"

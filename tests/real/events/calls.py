@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from real.events.scene import TTL, Scene
 
 #: A member that no group has. The group rejects a change that names it.
-NOBODY = "nobody"
+UNKNOWN_MEMBER = "nobody"
 #: The address for such a member, at which nothing is ever contacted.
 NOWHERE = "ipc://nowhere"
 
@@ -190,13 +190,13 @@ CALLS = [
         Call("Cluster.end_session", lambda s, **t: s.here.cluster.end_session(1, **t)),
         # A real change would disturb the other rows. A rejected change takes the same path to the leader.
         Call("Cluster.add", lambda s, **t: s.here.cluster.add(s.member, NOWHERE, **t), rejection="already a member"),
-        Call("Cluster.promote", lambda s, **t: s.here.cluster.promote(NOBODY, **t), rejection="not a member"),
-        Call("Cluster.demote", lambda s, **t: s.here.cluster.demote(NOBODY, **t), rejection="not a member"),
-        Call("Cluster.remove", lambda s, **t: s.here.cluster.remove(NOBODY, **t), rejection="not a member"),
+        Call("Cluster.promote", lambda s, **t: s.here.cluster.promote(UNKNOWN_MEMBER, **t), rejection="not a member"),
+        Call("Cluster.demote", lambda s, **t: s.here.cluster.demote(UNKNOWN_MEMBER, **t), rejection="not a member"),
+        Call("Cluster.remove", lambda s, **t: s.here.cluster.remove(UNKNOWN_MEMBER, **t), rejection="not a member"),
         Call("Cluster.replace",
-             lambda s, **t: s.here.cluster.replace(NOBODY, NOWHERE, **t), rejection="not a member"),
+             lambda s, **t: s.here.cluster.replace(UNKNOWN_MEMBER, NOWHERE, **t), rejection="not a member"),
         Call("Cluster.transfer_leadership",
-             lambda s, **t: s.here.cluster.transfer_leadership(NOBODY, **t), rejection="not a voter"),
+             lambda s, **t: s.here.cluster.transfer_leadership(UNKNOWN_MEMBER, **t), rejection="not a voter"),
     ),
 ]
 

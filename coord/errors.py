@@ -220,7 +220,8 @@ class IdentityError(PermanentError):
 class StorageError(PermanentError, OSError):
     """The disk failed or its data is corrupt. The member has stopped and acknowledges no further writes.
 
-    Free up disk space or replace the disk, then restart. A member that has lost its data must join as a new member.
+    Free up disk space or replace the disk, then restart. If the data is lost, follow the message: a group's only
+    member needs a backup, and any other member must join as a new member.
     """
 
 

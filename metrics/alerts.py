@@ -324,7 +324,8 @@ ALERTS = (
         "10m",
         "max by (group) (coord_raft_failure_tolerance) < 1 and on (group) max by (group) (coord_raft_quorum_size) > 1",
         f"{_GROUP} will lose its quorum if one more member fails.",
-        "Start the members that are down, or replace them with `coord member replace`.",
+        "Start the members that are down. If one is permanently lost, `coord status` shows how to replace it. An "
+        "elastic group needs only another replica.",
         details="An elastic group with two replicas triggers this alert.",
     ),
     Alert(
@@ -416,7 +417,8 @@ ALERTS = (
         f"{per_node('coord_peer_alive', 'peer')} == 0 and on (group, node) coord_raft_is_leader == 1 "
         f"unless on (group, peer) {_FULL_PEERS}",
         f"{_PEER} is not responding to the Raft leader.",
-        "Start the member, or check the network. If the member is permanently lost, use `coord member replace`.",
+        "Start the member, or check the network. If the member is permanently lost, `coord status` on another host "
+        "shows how to replace it.",
     ),
     Alert(
         "CoordPeerLagging",

@@ -181,12 +181,18 @@ class HostMember(MemberBackend):
         """Whether the member has been started. It may already be serving clients."""
         return self._caller.loop is not None
 
+    def lost_error(self, path: str) -> CoordError:
+        """Return the error for the loss of this member's data directory."""
+        return directory_lost(path, self._deployment, self.name)
+
     def obstacle_to_move(self) -> str:
         """Return the reason why the member cannot move to another process now, or ""."""
         if self._control.in_use:
             return "moving it would end a running coord command"
         if self._caller.loop is not None and member_of(self._caller.loop).service.queries.is_changing_group:
             return "moving it would interrupt a change of the membership or the leader"
+        if self._caller.loop is not None and member_of(self._caller.loop).missing_files:
+            return "its data directory is incomplete, so no other process could load its data"
         if self.config.metrics is not None and has_application_metrics(self.config.registry):
             return "a helper process could not serve the application's metrics on the metrics port"
         return ""
@@ -545,7 +551,7 @@ class Host:
         """
         if self._check_directory_lost():
             # Starting from an empty directory would create a different member, possibly of another group.
-            raise directory_lost(self._path)
+            raise self._wanted.lost_error(self._path)
         if is_locked(self._path):
             self._slots.end_wait()
             return False
@@ -611,7 +617,7 @@ class Host:
             return False
         lost = no_longer_belongs_to(self._path, None if self._disposable else self._identity.incarnation)
         if lost:
-            self._lost(directory_lost(self._path))
+            self._lost(self._wanted.lost_error(self._path))
         return lost
 
     def _identity_for_foreign_copy(self) -> StoredIdentity | None:
@@ -625,8 +631,8 @@ class Host:
         """Make the member recover at its start, if a copy has replaced the directory that this process was using."""
         if (own := self._identity_for_foreign_copy()) is not None:
             if not foreign.take_over(self._path, own, self._wanted.options):
-                self._lost(directory_lost(self._path))
-                raise directory_lost(self._path)
+                self._lost(self._wanted.lost_error(self._path))
+                raise self._wanted.lost_error(self._path)
         elif self._identity is not None:
             mark_if_replaced(self._path)
 

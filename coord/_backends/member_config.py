@@ -11,7 +11,9 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Literal
 
+import coord.peer_list as peer_list
 from coord._backends.dns_seeds import DnsSeeds, parse_dns
+from coord._consensus.advice import Deployment, deployment_of
 from coord._consensus.raft.membership import is_long, is_name, membership_of
 from coord._consensus.raft.membership_changes import fits
 from coord._consensus.security.keys import Keys, check_keys
@@ -96,6 +98,17 @@ def check_group(group: str) -> None:
 def sort_peers(peers: Mapping[str, str] | DnsName | None) -> tuple[DnsName | None, Mapping[str, str] | None]:
     """Return `(dns_name, None)` if `peers` is a DNS name that must be resolved, and `(None, peers)` otherwise."""
     return (peers, None) if isinstance(peers, DnsName) else (None, peers)
+
+
+def configured_deployment(config: MemberConfig) -> Deployment:
+    """Return the deployment that the settings describe, for a member that cannot read its stored membership."""
+    if config.voters:
+        return Deployment.ELASTIC
+    peers = peer_list.read(config.peers) if isinstance(config.peers, str) else config.peers
+    if isinstance(peers, Mapping) and len(peers) > 1:
+        return deployment_of(config.name or ALONE, peers, is_elastic=False)
+    # A member that accepts connections may have gained peers that its settings do not list.
+    return Deployment.UNKNOWN if config.bind or config.seeds or peers else Deployment.SINGLE
 
 
 def check_members(

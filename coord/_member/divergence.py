@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+from coord._consensus.advice import how_to_replace_data
 from coord._consensus.machine import commands
 from coord._consensus.raft.batch import encode_entry
 from coord._consensus.raft.messages import SnapshotMeta
@@ -37,8 +38,11 @@ class DivergenceCheck:
         self._compared = count
         problem = difference(replica.identity.name, replica.core.voters, replica.machine.hash_reports)
         if problem:
+            remedy = how_to_replace_data(replica.deployment, replica.identity.name)
             replica.fail(
-                StorageError(f"This member diverged from the majority and stopped: {problem}. Replace the member.")
+                StorageError(
+                    f"This member diverged from the majority and stopped: {problem}. Replace the member. {remedy}"
+                )
             )
 
 

@@ -17,6 +17,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import TypeVar
 
+from coord._consensus.advice import Deployment, how_to_replace_data
 from coord._consensus.raft import sender_check
 from coord._consensus.raft.initial_state import InitialState
 from coord._consensus.raft.membership import REPLACE, MemberRecord, Membership, is_long, membership_of
@@ -57,8 +58,8 @@ def start_of(
     if newest > recovered.hard_state.term:
         raise StorageError(
             f"the log of {identity.name!r} has entries of term {newest}, but its last recorded term is "
-            f"{recovered.hard_state.term}, so its later votes are lost. Nothing was changed. To replace the member, "
-            "move its data directory away and let it join again"
+            f"{recovered.hard_state.term}, so its later votes are lost. Nothing was changed. "
+            + how_to_replace_data(Deployment.UNKNOWN)
         )
     is_bootstrapping = not identity.group_number and not join
     membership = membership_of(addresses if is_bootstrapping else others(addresses, identity.name))

@@ -7,6 +7,7 @@ group of that name. It never responds, and discards the reason once it is in con
 
 from __future__ import annotations
 
+from coord._consensus.advice import how_to_add, how_to_change_group
 from coord._consensus.raft import sender_check
 from coord._consensus.raft.messages import Unknown
 from coord._consensus.raft.quorum import majority
@@ -66,7 +67,7 @@ class Refusals:
             else sender_check.rejection_reason(core, name, incarnation)
         )
         if name not in core.membership.members:
-            why += "; to join this group, run `coord member add`"
+            why += f"; to join this group, {how_to_add(name, core.name, is_elastic=bool(replica.seeds.voters))}"
         why = f"group {self._group!r}: {why}. If this is the wrong group, correct the peers setting"
         replica.reply(replica.route, encode(identity, name, Unknown(core.term, why), recipient_incarnation=incarnation))
 
@@ -111,9 +112,8 @@ class Refusals:
             self._yields = True
             core.schedule_election(float("inf"))
             self.reason = (
-                f"refused by {sender.name}, which `coord recover` has moved to a new group {self._group!r}. Move this "
-                "member's data directory away, start it with COORD_JOIN=1 (join=True for coord.open and coord.Node), "
-                "and add it with `coord member add`"
+                f"refused by {sender.name}, which `coord recover` has moved to a new group {self._group!r}. Stop this "
+                f"member, {how_to_change_group(is_elastic=bool(replica.seeds.voters))}"
             )
             if replica.seeds.recover:
                 self.reason = f"waiting to join the group that {sender.name} has recovered without it"

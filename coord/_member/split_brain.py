@@ -19,6 +19,7 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from coord._client.reads import Confirmation
+from coord._consensus.advice import how_to_change_group
 from coord._consensus.raft.membership import ANY, Membership
 from coord._consensus.raft.quorum import majority
 from coord._consensus.wire.frame import Identity, group_hash, same_cluster
@@ -285,8 +286,7 @@ class SplitBrainDetector:
         return (
             f"Member {core.name!r} stopped to prevent split brain. Its group {self._group!r} consists of "
             f"{', '.join(core.membership.members)}, but its {setting} include {others} from another group with the "
-            "same name. No data was changed. Choose which group to keep. Then stop the members of the other group, "
-            "move their data directories away, start them with COORD_JOIN=1 (join=True for coord.open and coord.Node), "
-            "and add them with `coord member add`. "
+            "same name. No data was changed. Choose which group to keep. Then stop the members of the other group. "
+            f"For each of them, {how_to_change_group(is_elastic=bool(self._replica.seeds.voters))}. "
             'See "Two groups of one name" in docs/advanced/bootstrapping.md'
         )

@@ -9,13 +9,14 @@ If two components need each other, merge them or let one return an effect.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Sequence
 
 from coord._client.base import EngineBase
 from coord._client.counters import Counters
 from coord._client.proposals import Outbox
 from coord._client.reads import Reads
 from coord._client.watches import Watches
+from coord._consensus.advice import Deployment, deployment_of
 from coord._consensus.machine.state_machine import Machine
 from coord._consensus.raft import sender_check
 from coord._consensus.raft.core import Core
@@ -56,6 +57,8 @@ class ReplicaState(EngineBase):
     gaps: Container[int] = ()
     #: Whether lock commands are always synced. The driver clears this only if a power failure would end every holder.
     syncs_locks = True
+    #: See `coord._member.missing_files`.
+    missing_files: Sequence[str] = ()
 
     def __init__(
         self,
@@ -102,6 +105,10 @@ class ReplicaState(EngineBase):
     @property
     def is_sole_voter(self) -> bool:
         return self.core.lone
+
+    @property
+    def deployment(self) -> Deployment:
+        return deployment_of(self.core.name, self.core.voters, is_elastic=bool(self.seeds.voters))
 
     @property
     def has_disk_fault(self) -> bool:

@@ -237,6 +237,7 @@ class ReplicaStatus:
             survey=survey,
             has_lost_group=is_spare and is_leader_overdue,
             is_catching_up=self.age(replica.now) == math.inf and not core.lone,
+            missing_files=list(replica.missing_files),
         )
 
     def poll_facts(self) -> GroupFacts:

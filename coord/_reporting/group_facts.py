@@ -61,6 +61,8 @@ class _LaterFacts(TypedDict, total=False):
     has_lost_group: bool
     #: Whether this member has yet to catch up after its start. Its copy of the state can then have any age.
     is_catching_up: bool
+    #: The first few files that this member's next start needs and would not find. Members of 0.8.0 do not report it.
+    missing_files: list[str]
 
 
 class GroupFacts(_LaterFacts):

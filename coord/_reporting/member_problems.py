@@ -2,23 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
+from coord._consensus.advice import (
+    Deployment,
+    deployment_of,
+    how_to_change_group,
+    how_to_replace_data,
+    how_to_rescue_data,
+)
 from coord._consensus.wire.peer_messages import BEHIND, DISK, HEALTHY, SILENT, WRONG_DATA, WRONG_KEY
 from coord._reporting.group_facts import GroupFacts, LeaderFacts
 from coord._reporting.problem_kinds import CRITICAL, HOST, NOTICE, WARNING, Problem, Subject
 from coord._reporting.survey_problems import survey_problems
 
-_REPLACE = (
-    "`coord member replace {name} ADDRESS` on a healthy host, and start it with an empty directory and COORD_JOIN=1"
-)
 #: For each condition of a member: the kind of problem, the fault, and the remedy.
 _FAULTS = {
     SILENT: (
         "member down",
         "does not respond to the leader",
         "Start the application on its host. If it is running, check its log, its settings and the network, and that "
-        f"its process is not paused. If its data is lost, run {_REPLACE}.",
+        "its process is not paused. The next steps apply only if its data is lost. {replace}",
     ),
     DISK: (
         "disk",
@@ -38,7 +42,7 @@ _FAULTS = {
     WRONG_DATA: (
         "refused",
         "runs with a data directory that the group does not know",
-        f"If {{name}} has lost its data, run {_REPLACE}. Otherwise, restart it with its original data directory.",
+        "Restart {name} with its original data directory. The next steps apply only if that is lost. {replace}",
     ),
 }
 #: The leader cannot distinguish a deleted host from one whose member has stopped itself.
@@ -63,6 +67,10 @@ def member_problems(group: str, facts: GroupFacts) -> Iterator[Problem]:
             yield _bypassed(problem._replace(text=text, severity=WARNING), facts)
         else:
             yield problem
+    if missing := facts.get("missing_files"):
+        name = facts["member"]
+        remedy = how_to_rescue_data(_deployment_of(name, facts), name)
+        yield Problem("disk", Subject("member", name), describe_missing_files(name, missing), remedy, WARNING, HOST)
     if survey:
         yield from survey_problems(facts["member"], survey)
 
@@ -116,6 +124,13 @@ def describe_faults(assessment: LeaderFacts) -> str:
     return " ".join(_fault(name, one) for name, one in assessment["conditions"].items() if one != HEALTHY)
 
 
+def describe_missing_files(member: str, names: Sequence[str]) -> str:
+    return (
+        f"Member {member} is still running, but may be unable to restart, because these files were deleted or "
+        f"replaced: {', '.join(names)}."
+    )
+
+
 def tolerance_text(tolerance: int) -> str:
     failures = {0: "no further failure", 1: "1 more failure"}.get(tolerance, f"{tolerance} more failures")
     return f"The group tolerates {failures}."
@@ -146,11 +161,17 @@ def _fault(name: str, condition: str) -> str:
     return f"Member {name} {_FAULTS.get(condition, _FAULTS[SILENT])[1]}."
 
 
+def _deployment_of(name: str, facts: GroupFacts) -> Deployment:
+    voters = {voter for quorum in facts["quorums"] for voter in quorum}
+    return deployment_of(name, voters, is_elastic=facts["is_elastic"])
+
+
 def _of_member(name: str, condition: str, facts: GroupFacts) -> Problem:
     kind, _, remedy = _FAULTS.get(condition, _FAULTS[SILENT])
     if facts["is_elastic"] and condition in (SILENT, WRONG_DATA):
         remedy = _ELASTIC_REMEDY
-    problem = Problem(kind, Subject("member", name), _fault(name, condition), remedy.format(name=name))
+    remedy = remedy.format(name=name, replace=how_to_replace_data(_deployment_of(name, facts), name))
+    problem = Problem(kind, Subject("member", name), _fault(name, condition), remedy)
     if condition == BEHIND:
         return problem._replace(text=f"{problem.text} {_progress_of(name, facts)}".strip(), severity=NOTICE)
     return problem
@@ -169,7 +190,9 @@ def _without_leader(group: str, facts: GroupFacts) -> Problem:
     name = facts["member"]
     if facts["refusal"]:
         text = f"Member {name!r} is {facts['refusal']}."
-        remedy = _of_member(name, WRONG_DATA, facts).remedy
+        # After `coord recover`, the refusal has its own remedy, and the original directory would not help.
+        has_remedy = facts["refusal"].endswith(how_to_change_group(is_elastic=facts["is_elastic"]))
+        remedy = "" if has_remedy else _of_member(name, WRONG_DATA, facts).remedy
         return Problem("refused", Subject("member", name), text, remedy, CRITICAL, HOST)
     if "survey" in facts and facts["survey"]["is_duplicate"]:
         text = f"Another process also runs as member {name!r}, with a copy of this data directory."

@@ -17,6 +17,7 @@ from typing import Any
 
 import msgpack
 
+from coord._consensus.advice import Deployment, how_to_replace_data
 from coord._consensus.storage.files import Files, OsFiles
 from coord._consensus.storage.records import unknown_format
 from coord._consensus.storage.recovery import SEGMENT_PREFIX
@@ -140,6 +141,8 @@ class DataDirectory:
         self.files = files
         self.path = path
         self.identity = identity
+        #: Selects the remedy in errors about damaged data.
+        self.deployment = Deployment.UNKNOWN
         self._lock = lock
 
     @property
@@ -220,7 +223,14 @@ class DataDirectory:
 
 
 def open_directory(
-    path: str, *, group: str, name: str, fingerprint: int, mint: Callable[[], int], files: Files | None = None
+    path: str,
+    *,
+    group: str,
+    name: str,
+    fingerprint: int,
+    mint: Callable[[], int],
+    files: Files | None = None,
+    deployment: Deployment = Deployment.UNKNOWN,
 ) -> DataDirectory:
     """Lock the data directory at `path` for this process, and check that it belongs to this member.
 
@@ -233,13 +243,14 @@ def open_directory(
     """
     disk: Files = OsFiles() if files is None else files
     path = without_trailing_slash(path)
+    remedy = how_to_replace_data(deployment, name)
     make(disk, path)
-    _refuse_foreign(disk, path)
+    _refuse_foreign(disk, path, remedy)
     lock = take_lock(disk, path)
     try:
-        found = _read_or_explain(disk, path)
+        found = _read_or_explain(disk, path, remedy)
         if found is None:
-            _refuse_foreign(disk, path)
+            _refuse_foreign(disk, path, remedy)
             found = StoredIdentity(group, name, mint(), fingerprint)
             assert 0 < found.incarnation < 1 << 64
             try:
@@ -251,7 +262,9 @@ def open_directory(
     except BaseException:
         disk.close(lock)
         raise
-    return DataDirectory(disk, path, lock, found)
+    directory = DataDirectory(disk, path, lock, found)
+    directory.deployment = deployment
+    return directory
 
 
 def is_locked(path: str) -> bool:
@@ -277,12 +290,12 @@ def is_locked(path: str) -> bool:
     return False
 
 
-def directory_lost(path: str) -> StorageError:
+def directory_lost(path: str, deployment: Deployment, name: str) -> StorageError:
     """Return the error to raise when a data directory has disappeared while it was in use."""
     return StorageError(
         f"data_dir {path!r} was deleted, moved or replaced while it was in use. Another process may now be running as "
-        "this member, so the member has stopped in this process. Put the directory back, or restart this process with "
-        "an empty directory."
+        "this member, so the member has stopped in this process. Put the directory back if you can. If not, "
+        f"treat its data as lost. {how_to_replace_data(deployment, name)}"
     )
 
 
@@ -314,7 +327,7 @@ def _not_usable(path: str, error: OSError) -> ConfigurationError:
     )
 
 
-def _refuse_foreign(files: Files, path: str) -> None:
+def _refuse_foreign(files: Files, path: str, remedy: str) -> None:
     try:
         names = [name for name in files.names(path) if name not in IGNORED]
     except OSError as error:
@@ -326,8 +339,8 @@ def _refuse_foreign(files: Files, path: str) -> None:
     if data:
         raise StorageError(
             f"data_dir {path!r} contains a member's data, such as {data[0]!r}, but its identity file is missing, so "
-            "the owner of the data is unknown. Nothing was changed. Restore the file, or empty the directory to join "
-            "as a new member."
+            "the owner of the data is unknown. Nothing was changed. Restore the file if you can. If not, treat the "
+            f"data as lost. {remedy}"
         )
     foreign = [name for name in names if name not in (LOCK, RESERVE) and not name.startswith(IDENTITY)]
     if foreign:
@@ -358,7 +371,7 @@ def take_lock(files: Files, path: str) -> int:
         raise _not_usable(path, error) from error
 
 
-def _read_or_explain(files: Files, path: str) -> StoredIdentity | None:
+def _read_or_explain(files: Files, path: str, remedy: str) -> StoredIdentity | None:
     try:
         return read_identity(files, path)
     except (DamagedIdentity, OSError) as error:
@@ -367,7 +380,7 @@ def _read_or_explain(files: Files, path: str) -> StoredIdentity | None:
             raise _not_usable(path, error) from error  # the file may be intact, so do not advise emptying the directory
         raise StorageError(
             f"The identity file in data_dir {path!r} is damaged or unreadable: {error}. Nothing was changed. Restore "
-            "the file, or empty the directory to join as a new member."
+            f"the file if you can. If not, treat the data as lost. {remedy}"
         ) from error
 
 

@@ -475,6 +475,12 @@ class SnapshotStore:
         return self._files.read(f"{self._directory}/{snapshot_name(index)}", _HEADER.size + offset, size)
 
     @property
+    def newest_name(self) -> str | None:
+        """The name of the snapshot that the next start would load, if there is one."""
+        kept = self._kept
+        return snapshot_name(max(kept)) if kept else None
+
+    @property
     def log_needed_after(self) -> int:
         """The index after which the log must keep all entries.
 

@@ -10,7 +10,8 @@ from coord.cli.flags import add_node_arguments, add_timeout, seconds
 from coord.cli.output import report
 from coord.cli.subparsers import Subparsers
 
-_ADD = """You can run this on any node of the group. Before or afterwards, start the new member with an empty directory:
+_ADD = """Run this on the host of any current member, not on the new host. Before or afterwards, start the new member
+with an empty directory:
 
   coord node --name NAME --bind ADDRESS --data-dir DIR --join --peers LIST
 

@@ -25,6 +25,7 @@ import msgpack
 from coord._backends.control.errors import CommandError
 from coord._backends.dns_seeds import DnsSeeds
 from coord._backends.member_config import ALONE, TWO_HOSTS_REMEDY, TWO_HOSTS_RISK, generate_name
+from coord._consensus.advice import how_to_get_odd_voters
 from coord._consensus.machine.quotas import JOB_QUOTA_FACTOR
 from coord._consensus.raft.quorum import majority
 from coord._consensus.security.keys import Keys, check_keys
@@ -638,7 +639,7 @@ def check_voters(setup: MemberSetup) -> Finding:
     why = "An odd number of voters is best: 4 voters tolerate no more failures than 3, and have more ways to fail."
     if count % 2:
         return Finding("voters", PASSED, found, why)
-    fix = f"Add a voter with coord member add, or shrink the group to {count - 1} with coord member remove."
+    fix = how_to_get_odd_voters(count, is_elastic=bool(wanted))
     return Finding("voters", WARNING, found, why, fix)
 
 

@@ -10,6 +10,7 @@ import json
 import sys
 from collections.abc import Callable, Iterator
 
+from coord._consensus.advice import Deployment, how_to_replace_data
 from coord._consensus.storage.directory import DamagedIdentity, read_identity
 from coord._consensus.storage.files import Files, OsFiles
 from coord._consensus.storage.records import (
@@ -129,10 +130,7 @@ def _examine(files: Files, directory: str) -> Row:
     notes.append(f"entries {begin + 1} to {last_index} (term {last_term}); {reading.replay.hard_state}")
     report: Row = {"note": notes, "damage": damage}
     if damage:
-        report["what to do"] = (
-            "Do not modify the directory. Keep a copy, and replace this member: start it with an empty data_dir "
-            "so that it rejoins. The other members have all committed data."
-        )
+        report["what to do"] = f"Do not modify the files, and keep a copy. {how_to_replace_data(Deployment.UNKNOWN)}"
     else:
         report["result"] = "no damage"
     return report

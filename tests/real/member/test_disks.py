@@ -128,7 +128,7 @@ def test_a_corrupt_log_is_not_blamed_on_the_disk(tmp_path):
         if path.is_file() and b"corrupt me" in (data := path.read_bytes()):
             path.write_bytes(data.replace(b"corrupt me", b"corrupted!"))
     with (
-        pytest.raises(coord.StorageError, match=r"because its data is corrupt.*COORD_JOIN=1"),
+        pytest.raises(coord.StorageError, match=r"because its data is corrupt(?!.*COORD_JOIN).*coord snapshot restore"),
         coord.Node(data_dir=tmp_path, options=options, registry=None) as node,
     ):
         node.config.put("k", 1, timeout=MAX_WAIT)

@@ -130,8 +130,11 @@ MUTANTS = (
                 "    dropped = [one.name for one in self._segments[:-1] if one.last_index <= index]\n"
                 "    for name in reversed(dropped):\n",
             ),
-            ("{self._segments[0].name}", "{name}"),
-            ("del self._segments[0]", "self._segments = [one for one in self._segments if one.name != name]"),
+            ("{oldest.name}", "{name}"),
+            (
+                "oldest = self._segments.pop(0)",
+                "self._segments = [one for one in self._segments if one.name != name]",
+            ),
         ),
     ),
     Mutant(

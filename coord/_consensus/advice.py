@@ -1,0 +1,101 @@
+"""The remedies that depend on the kind of deployment. Errors, log lines, problems and commands all take them from here.
+
+A remedy for one kind fails in another. A group's only member would wait forever to join, a group of two rejects
+`coord member replace`, and an elastic group changes its members itself.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from enum import Enum, auto
+
+
+class Deployment(Enum):
+    """The kind of group that a member belongs to, as far as it determines how that member is repaired."""
+
+    #: The member is the only voter, so no other host is certain to have the data.
+    SINGLE = auto()
+    #: The member is one of the two voters of a fixed group, which has no quorum without it.
+    PAIR = auto()
+    #: The other members of a fixed group can form a quorum.
+    FIXED = auto()
+    ELASTIC = auto()
+    #: Neither the settings nor the data show the kind of group.
+    UNKNOWN = auto()
+
+
+_RESTORE = (
+    "Stop the application, move the data directory away, restore a backup with `coord snapshot restore FILE -d DIR`, "
+    "and start the application."
+)
+_EMPTY = "Stop the application on the host of {name}, and move its data directory away."
+_JOIN = "COORD_JOIN=1 (join=True for coord.open and coord.Node)"
+_REPLACE = {
+    Deployment.SINGLE: f"No other member has the data. {_RESTORE} Without a backup, it starts with no data.",
+    Deployment.PAIR: (
+        "A group of two cannot replace a member. Stop the application on both hosts. On the intact host, run "
+        "`coord recover --force-new-cluster -d DIR`, start the application, and run `coord member add {name} ADDRESS`. "
+        f"Then move the data directory of {{name}} away, and start it with {_JOIN}."
+    ),
+    Deployment.FIXED: (
+        f"{_EMPTY} Run `coord member replace {{name}} ADDRESS` on a healthy host, and then start {{name}} with {_JOIN}."
+    ),
+    Deployment.ELASTIC: (
+        f"{_EMPTY} Then start the application, which joins as a new member. That needs a majority of the voters on "
+        "other hosts. Without one, follow docs/operations/recovery.md instead."
+    ),
+    Deployment.UNKNOWN: (
+        "If this is the group's only member, move the data directory away and restore a backup with "
+        '`coord snapshot restore FILE -d DIR`. Otherwise, replace the member as in "Damaged or deleted data" in '
+        "docs/operations/recovery.md."
+    ),
+}
+
+
+def deployment_of(name: str, voters: Collection[str], *, is_elastic: bool) -> Deployment:
+    """Return the deployment of member `name`, which need not be one of the group's `voters`."""
+    if name in voters and len(voters) == 1:
+        return Deployment.SINGLE
+    if is_elastic:
+        return Deployment.ELASTIC
+    return Deployment.PAIR if name in voters and len(voters) == 2 else Deployment.FIXED
+
+
+def how_to_replace_data(deployment: Deployment, name: str = "NAME") -> str:
+    """Return the sentences that explain how to repair member `name`, whose data is damaged or lost."""
+    return _REPLACE[deployment].format(name=name)
+
+
+def how_to_rescue_data(deployment: Deployment, name: str) -> str:
+    """Return the sentences that explain how to repair member `name`, which still runs but could not restart."""
+    backup = "Take a backup now with `coord snapshot save FILE -d DIR`"
+    if deployment is Deployment.SINGLE:
+        return (
+            f"{backup}, before any process stops, because this member's memory may be the only copy of the data. Later "
+            f"writes are lost, so repeat the backup just before the next step. {_RESTORE}"
+        )
+    return f"{backup}. {how_to_replace_data(deployment, name)}"
+
+
+def how_to_add(name: str, member: str, *, is_elastic: bool) -> str:
+    """Return a clause that explains how the running host `name` joins the group of `member`."""
+    if is_elastic:
+        return f"restart {name} with an empty data directory, no peers, and the same seeds and voters as {member}"
+    return f"run `coord member add {name} ADDRESS` on the host of a current member, such as {member}"
+
+
+def how_to_change_group(*, is_elastic: bool) -> str:
+    """Return a clause that explains how a stopped member leaves its group for another group of the same name."""
+    if is_elastic:
+        return f"move its data directory away, and start it with {_JOIN}"
+    return (
+        f"move its data directory away, start it with {_JOIN}, and run `coord member add` on a host of the group that "
+        "it should join"
+    )
+
+
+def how_to_get_odd_voters(count: int, *, is_elastic: bool) -> str:
+    """Return the remedy for a group that has an even `count` of voters."""
+    if is_elastic:
+        return "Wait, because the group adjusts its voters. If this lasts, set the same COORD_VOTERS on every host."
+    return f"Add a voter with coord member add, or shrink the group to {count - 1} with coord member remove."

@@ -161,7 +161,7 @@ class MemoryDisk:
 
     def lost(self, handle: int, path: str) -> bool:
         directory, name = _split(path)
-        return self._names.get(directory, {}).get(name) is not self._handles[handle]
+        return handle in self._handles and self._names.get(directory, {}).get(name) is not self._handles[handle]
 
     def create(self, path: str, size: int) -> int:
         self._begin("create")

@@ -573,13 +573,12 @@ class Host:
             member = self._candidate = member if is_loaded else self._load(member, timeout)
             member.policy = self.policy
             member.start(max(0.0, deadline - clock()))
-        except (IdentityError, ConfigurationError) as error:
+        except BaseException as error:
             self._candidate = None
-            if not self._is_transient(error):
-                raise
-            return False
-        except BaseException:
-            self._candidate = None
+            if isinstance(error, IdentityError | ConfigurationError) and self._is_transient(error):
+                return False
+            # The member records its own errors, but not those that precede its start, nor the death of its process.
+            self._wanted.record_failed_start(error)
             raise
         self._dying_since = None
         if isinstance(member, HostMember):

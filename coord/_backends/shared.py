@@ -162,8 +162,11 @@ class SharedBackend(ClientBackend):
             self._host.start(timeout)
             self._liveness = LivenessLock(self._data_dir, self._caller.owner.rpartition("~")[2], NEWEST)
             super().begin_run(max(0.0, deadline - clock()))
-        except BaseException:
+        except BaseException as error:
+            stops_member = self._host.member is not None
             self.end_run(GIVE_UP_SECONDS)
+            if stops_member:
+                self._wanted.record_failed_start(error)
             raise
 
     def _await_attached(self, loop: Loop, deadline: float) -> bool:

@@ -245,12 +245,12 @@ def open_directory(
     path = without_trailing_slash(path)
     remedy = how_to_replace_data(deployment, name)
     make(disk, path)
-    _refuse_foreign(disk, path, remedy)
+    refuse_foreign(disk, path, remedy)
     lock = take_lock(disk, path)
     try:
         found = _read_or_explain(disk, path, remedy)
         if found is None:
-            _refuse_foreign(disk, path, remedy)
+            refuse_foreign(disk, path, remedy)
             found = StoredIdentity(group, name, mint(), fingerprint)
             assert 0 < found.incarnation < 1 << 64
             try:
@@ -327,7 +327,11 @@ def _not_usable(path: str, error: OSError) -> ConfigurationError:
     )
 
 
-def _refuse_foreign(files: Files, path: str, remedy: str) -> None:
+def refuse_foreign(files: Files, path: str, remedy: str) -> None:
+    """Check that a directory without an identity file can be formatted.
+
+    Raises StorageError, with `remedy`, if it contains a member's data, and ConfigurationError for unrelated files.
+    """
     try:
         names = [name for name in files.names(path) if name not in IGNORED]
     except OSError as error:

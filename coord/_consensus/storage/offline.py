@@ -202,6 +202,8 @@ class StoppedDirectory:
         #: The member's last recorded commit index. Later entries may also be committed.
         self.commit = recovered.commit
         self.has_registers = bool(recovered.acceptor)
+        #: Describes each unreadable snapshot that the member can do without.
+        self.notes = recovered.notes
         self._directory = directory
 
     @property

@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, suppress
 from functools import partial
+from itertools import zip_longest
 from typing import NamedTuple
 
 from coord._backends.control.client import ControlClient
@@ -23,7 +24,7 @@ from coord.cli.cluster.status_output import Reply, etcd_json, etcd_lines, for_js
 from coord.cli.connection.selection import Selection, selected
 from coord.cli.connection.takeover import MemberConnection, is_member_gone
 from coord.cli.flags import REMOTE, add_endpoints, add_node_arguments, seconds
-from coord.cli.output import RED, Canvas, complain, print_json, printable, style
+from coord.cli.output import RED, Canvas, complain, print_json, printable, style, zoned_time
 from coord.cli.subparsers import Subparsers
 from coord.transports.poller import wait_readable
 
@@ -35,6 +36,14 @@ _PROBLEM_SECONDS = 10.0
 
 #: For each selected node, its reply or the reason why there is none.
 Round = list[Reply | CommandError]
+
+
+class _StartFailed(CommandError):
+    """No member is running in a data directory, because its last start failed."""
+
+    def __init__(self, path: str, at: float, error: str) -> None:
+        super().__init__(f"no node is listening in {path}. Its member failed to start at {zoned_time(at)}: {error}")
+        self.as_json = {"data_dir": path, "at": at, "error": error}
 
 
 class _Source(NamedTuple):
@@ -81,14 +90,15 @@ def status(args: argparse.Namespace) -> int:
         first = next(source.rounds)
         errors = list(_errors(first).values())
         if len(errors) == len(first):
-            raise errors[0]
-        if args.watch:
+            # Without any reply, one error is enough, unless another gives the cause.
+            errors[1:] = [error for error in errors[1:] if isinstance(error, _StartFailed)]
+        elif args.watch:
             with suppress(KeyboardInterrupt):
                 _watch(source, first, args)
             return OK
     for error in errors:
         complain(error)
-    _print(source, _replies(first), args.output)
+    _print(source, first, args.output)
     return errors[0].code if errors else OK
 
 
@@ -102,8 +112,8 @@ def _open_source(group: Selection, interval: float, stack: ExitStack) -> _Source
         pollers = [_Poller(stack.enter_context(group.connect(writes=False)).another)]
     else:
         pollers = [
-            _Poller(partial(ControlClient, address), follow)
-            for address, follow in zip(group.addresses(), group.connectors(), strict=True)
+            _Poller(partial(ControlClient, address), follow, path)
+            for address, follow, path in zip_longest(group.addresses(), group.connectors(), group.local_directories())
         ]
     if group.store == "etcd":
         return _Source(_rounds(pollers, interval), etcd_lines, etcd_json)
@@ -116,8 +126,14 @@ class _Poller:
     #: The latest reply, or why there is none.
     result: Reply | CommandError
 
-    def __init__(self, connect: Callable[[], ControlClient], follow: Callable[[], ControlClient] | None = None) -> None:
+    def __init__(
+        self,
+        connect: Callable[[], ControlClient],
+        follow: Callable[[], ControlClient] | None = None,
+        data_dir: str | None = None,
+    ) -> None:
         self.connect = connect
+        self.data_dir = data_dir
         #: Like `connect`, but waits while the member moves to another worker.
         self.follow = follow or connect
         #: The connection of the request that is in flight.
@@ -149,6 +165,14 @@ class _Poller:
                 if isinstance(client, MemberConnection):
                     self.result = client.call("status")
 
+    def explain_absence(self) -> None:
+        """If the member is not running because it failed to start, replace the result with that error."""
+        if self.data_dir is not None and isinstance(self.result, CommandError) and is_member_gone(self.result):
+            from coord._backends.start_error import read_start_error  # loads the storage modules
+
+            if failure := read_start_error(self.data_dir):
+                self.result = _StartFailed(self.data_dir, failure.at, failure.error)
+
     def _settle(self, result: Reply | CommandError) -> None:
         if self.pending is not None:
             self.pending.close()
@@ -172,9 +196,10 @@ def _poll(pollers: Sequence[_Poller], timeout: float, *, awaits_takeover: bool =
             break
         for descriptor in ready:
             pending[descriptor].receive()
-    if awaits_takeover:
-        for each in pollers:
+    for each in pollers:
+        if awaits_takeover:
             each.retry_after_takeover()
+        each.explain_absence()
     results = [each.result for each in pollers]
     groups = {(reply["group"], reply["cluster_id"][:16]) for reply in _replies(results)}
     if len(groups) > 1:
@@ -228,7 +253,7 @@ def _watch(source: _Source, results: Round, args: argparse.Namespace) -> None:
                     complain(f"{errors[number]} (retrying)")
                 silent = set(errors)
                 if replies:
-                    _print(source, replies, args.output)
+                    _print(source, results, args.output)
                     print(end="" if args.output == "json" else "\n", flush=True)
             time.sleep(args.interval)
             results = next(source.rounds)
@@ -237,9 +262,15 @@ def _watch(source: _Source, results: Round, args: argparse.Namespace) -> None:
             canvas.finish()
 
 
-def _print(source: _Source, replies: Sequence[Reply], form: str) -> None:
+def _print(source: _Source, results: Round, form: str) -> None:
+    replies = _replies(results)
     if form == "json":
+        failed = [result.as_json for result in results if isinstance(result, _StartFailed)]
+        more = {"start_errors": failed} if failed else {}
+        # Scripts expect a reply's fields in every line, so the errors get their own line only if no node replied.
         for reply in replies:
-            print_json(source.as_json(reply))
-    else:
+            print_json({**source.as_json(reply), **more})
+        if more and not replies:
+            print_json(more)
+    elif replies:
         print("\n".join(source.lines(replies)))

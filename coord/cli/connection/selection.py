@@ -96,7 +96,7 @@ class Selection:
         """The data directory of the selected member, or None if the group was selected by address."""
         if self.endpoints or self._controls:
             return None
-        return next(iter(self._local_directories()), None)
+        return next(iter(self.local_directories()), None)
 
     @property
     def try_seconds(self) -> float:
@@ -120,13 +120,14 @@ class Selection:
     def connectors(self) -> list[Callable[[], ControlClient]]:
         """Return a function for each of `addresses` that connects to it, and waits if its member is moving."""
         addresses = self.addresses()
-        paths = self._local_directories()
+        paths = self.local_directories()
         return [
             *(partial(MemberConnection, path, self.timeout) for path in paths),
             *(partial(ControlClient, address) for address in addresses[len(paths) :]),
         ]
 
-    def _local_directories(self) -> list[str]:
+    def local_directories(self) -> list[str]:
+        """Return the data directories of the members that were selected by directory. They are first in `addresses`."""
         if self._data_dirs or self._controls:
             return self._data_dirs
         control, path = local_defaults()
@@ -186,7 +187,7 @@ class Selection:
         address, *others = self.addresses()
         if others:
             raise CommandError("Pass either --data-dir or --control, not both.", USAGE)
-        if paths := self._local_directories():
+        if paths := self.local_directories():
             return MemberConnection(paths[0], self.timeout, awaits_restart=awaits_restart)
         return ControlClient(address)
 

@@ -37,6 +37,7 @@ from coord.cli.diagnostics.checks import ERROR, PASSED, WARNING, Finding, Member
 from coord.cli.diagnostics.dns_check import check_dns
 from coord.cli.diagnostics.measure import ClockRate, holder_of, host_lag, hosts_of, member_lag, probe_members
 from coord.cli.diagnostics.problem_findings import PROBLEM_SECONDS, incomplete, problem_findings
+from coord.cli.diagnostics.start_checks import check_data, check_last_start
 from coord.cli.flags import add_endpoints, add_output, seconds
 from coord.cli.output import DIM, GREEN, RED, YELLOW, can_show, print_json, printable, style
 from coord.cli.subparsers import Subparsers
@@ -64,7 +65,8 @@ def add_parser(subparsers: Subparsers) -> None:
         help="check a member's machine and settings, or the endpoints",
         description="Check a member's machine and settings. Pass the same flags, environment or --config as for the "
         "member. If the member is running and accepts commands, --data-dir is enough. The command measures the disk, "
-        "clock, network and CPU for a few seconds, and changes nothing. With endpoints, it checks the PostgreSQL "
+        "clock, network and CPU for a few seconds, and changes nothing. If the member is not running, it verifies the "
+        "log and the snapshot, and prints the error of a failed start. With endpoints, it checks the PostgreSQL "
         "database, or the connection to etcd or the members, instead. It also lists the problems of a running "
         "group, and fails if the group cannot commit or a member is down.",
         epilog="exit codes: 0 all checks passed, possibly with warnings; 1 a check failed",
@@ -162,7 +164,14 @@ def _member_problems(control: Address, group: str) -> Iterator[Finding]:
 def _member_findings(settings: Settings, duration: float) -> Iterator[Finding | None]:
     setup, control = _find_member(settings)
     yield _check_settings(settings, setup)
-    yield checks.check_directory(setup)
+    directory = checks.check_directory(setup)
+    yield directory
+    if setup.reported is None:
+        last_start = check_last_start(setup)
+        yield last_start
+        # A process with the directory's lock has loaded the data, unless it is retrying a failed start.
+        if directory.mark != ERROR and (setup.pid is None or last_start is not None):
+            yield check_data(setup.data_dir)
     yield checks.check_file_system(setup)
     yield checks.check_free_space(setup)
     finding, disk = checks.check_disk(setup, duration / 2)

@@ -1,8 +1,10 @@
-"""A blind drill: starts three hosts, injects one hidden fault, and prints the path of the operator's command.
+"""A blind drill: starts a service, injects one hidden fault, and prints the path of the operator's command.
 
-Give the operator only that command, which has its own --help, and the manual. With one seed, rounds 1 to 8 use each
-fault once. Rounds can run side by side. Each has its own network, mount and PID namespaces, in which the machine's
-files are read-only, and removes itself after 25 minutes. The drill needs root on Linux, and an installed coord.
+Give the operator only that command, which has its own --help, and the manual. Rounds 1 to 8 have three hosts, and with
+one seed they use each of their faults once. Round 9 has one host, and the same fault with every seed.
+
+Rounds can run side by side. Each has its own network, mount and PID namespaces, in which the machine's files are
+read-only, and removes itself after 25 minutes. The drill needs root on Linux, and an installed coord.
 """
 
 from __future__ import annotations
@@ -15,7 +17,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from real.campaigns.drill.injections import FAULTS
+from real.campaigns.drill.injections import ROUNDS
 from support.checkout import ROOT, search_path
 from support.namespaces import namespaces_allowed
 
@@ -29,7 +31,7 @@ rm -r "$0"
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python tests drill", description=__doc__)
-    parser.add_argument("round", type=int, choices=range(1, len(FAULTS) + 1), help="selects the fault")
+    parser.add_argument("round", type=int, choices=ROUNDS, help="selects the fault")
     parser.add_argument("--seed", type=int, default=0, help="shuffles the faults and their hosts; default: 0")
     parser.add_argument("--minutes", type=float, default=25, help="the round's time limit; default: 25")
     arguments = parser.parse_args()

@@ -1,4 +1,4 @@
-"""Operates the orders service on the hosts web-1, web-2 and web-3.
+"""Operates the orders service on these hosts: {hosts}.
 
 On each host, /srv contains the application (app.py), its environment file (orders.env) and its log (orders.log).
 A service that exits is not restarted automatically.
@@ -19,7 +19,7 @@ from real.campaigns.drill.injections import choose
 def main(directory: str, *words: str) -> int:
     state = json.loads(Path(directory, "round.json").read_text())
     hosts = {host["name"]: Host(**host) for host in state["hosts"]}
-    parser = argparse.ArgumentParser(prog="drill", description=__doc__)
+    parser = argparse.ArgumentParser(prog="drill", description=__doc__.format(hosts=", ".join(hosts)))
     actions = parser.add_subparsers(dest="action", required=True)
     run = actions.add_parser("run", help="run a shell command in a host's /srv, without the service's variables")
     run.add_argument("host", choices=hosts)

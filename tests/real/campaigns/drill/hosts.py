@@ -95,6 +95,8 @@ def create_hosts(network: Namespaces) -> list[Host]:
             "BIND": "tcp://0.0.0.0:7400",
             "PEERS": ",".join(f"{peer.name}={peer.address}" for peer in hosts),
         }
+        if len(hosts) == 1:
+            settings = {key: settings[key] for key in ("GROUP", "DATA_DIR")}
         host.path("orders.env").write_text("".join(f"COORD_{key}='{value}'\n" for key, value in settings.items()))
         shutil.copy(Path(__file__).with_name("app.py"), host.path("app.py"))
         host.start()

@@ -81,7 +81,18 @@ def paused_process(host: Host) -> None:
     host.shell("kill -STOP $(cat orders.pid)")
 
 
+def damaged_only_log(host: Host) -> None:
+    """The only host restarted with a corrupted log. The backup /srv/backups/orders.coord contained the orders."""
+    host.shell("mkdir backups; coord snapshot save backups/orders.coord -d disk/orders")
+    corrupted_log(host)
+    until(lambda: "damaged" in host.path("orders.log").read_text(), "the failed start")
+
+
+#: The faults of three hosts, whose rounds the seed shuffles.
 FAULTS = (wrong_secret, emptied_disk, full_disk, hung_holder, blocked_port, corrupted_log, lost_peers, paused_process)
+#: The faults of a single host, which have the last rounds.
+ONE_HOST_FAULTS = (damaged_only_log,)
+ROUNDS = range(1, len(FAULTS) + len(ONE_HOST_FAULTS) + 1)
 
 
 def choose(number: int, seed: int) -> tuple[Callable[[Host], None], int]:
@@ -89,4 +100,5 @@ def choose(number: int, seed: int) -> tuple[Callable[[Host], None], int]:
     generator = random.Random(seed)
     rounds = [(fault, generator.randrange(3)) for fault in FAULTS]
     generator.shuffle(rounds)
+    rounds += [(fault, 0) for fault in ONE_HOST_FAULTS]
     return rounds[number - 1]

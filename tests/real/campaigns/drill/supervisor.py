@@ -9,7 +9,7 @@ import time
 from pathlib import Path
 
 from real.campaigns.drill.hosts import create_hosts
-from real.campaigns.drill.injections import choose
+from real.campaigns.drill.injections import ONE_HOST_FAULTS, choose
 from real.k8s.isolation import protect_machine
 from support.namespaces import Namespaces
 
@@ -18,9 +18,9 @@ def main(directory: str, number: str, seed: str, minutes: str) -> None:
     signal.signal(signal.SIGALRM, lambda *_: sys.exit("The round has reached its time limit."))
     signal.setitimer(signal.ITIMER_REAL, float(minutes) * 60)
     protect_machine(Path(directory))
-    network = Namespaces("123")
-    hosts = create_hosts(network)
     fault, index = choose(int(number), int(seed))
+    network = Namespaces("1" if fault in ONE_HOST_FAULTS else "123")
+    hosts = create_hosts(network)
     fault(hosts[index])
     state = {"number": int(number), "seed": int(seed), "hosts": [vars(host) for host in hosts]}
     Path(directory, "round.json").write_text(json.dumps(state))

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from real.campaigns.drill.injections import FAULTS, choose
+from real.campaigns.drill.injections import ONE_HOST_FAULTS, ROUNDS, choose
 from support.checkout import TESTS
 from support.namespaces import namespaces_allowed
 from support.waiting import until
@@ -27,7 +27,10 @@ def repair(drill, fault, host):
         drill("run", host, SHELL_REPAIRS[fault])
         return
     drill("stop", host)
-    if fault in ("wrong_secret", "lost_peers"):
+    if fault == "damaged_only_log":
+        assert "is damaged" in drill("run", host, "! coord status -d disk/orders 2>&1")
+        drill("run", host, "mv disk/orders disk/orders.old; coord snapshot restore backups/orders.coord -d disk/orders")
+    elif fault in ("wrong_secret", "lost_peers"):
         settings = drill("run", peer, f"sed '/^COORD_NAME/s/{peer}/{host}/' orders.env")
         drill("run", host, "cat >orders.env", stdin=settings)
     else:
@@ -38,7 +41,7 @@ def repair(drill, fault, host):
 
 @pytest.mark.slow
 @pytest.mark.posix
-@pytest.mark.parametrize("number", range(1, len(FAULTS) + 1))
+@pytest.mark.parametrize("number", ROUNDS)
 def test_the_check_fails_until_the_fault_is_repaired(number):
     if not namespaces_allowed():
         pytest.skip("platform: network namespaces need root on Linux")
@@ -57,7 +60,8 @@ def test_the_check_fails_until_the_fault_is_repaired(number):
         repair(drill, fault.__name__, host)
         until(lambda: drill("check") == "yes\n", "the repair")
     finally:
-        for name in ("web-1", "web-2", "web-3"):  # any of them can fail the check
+        names = [host] if fault in ONE_HOST_FAULTS else ["web-1", "web-2", "web-3"]
+        for name in names:  # any of them can fail the check
             print(name, drill("run", name, "date +%s; tail -n 20 orders.log state.json | cut -c -1000"))
         revealed = drill("reveal")
     assert revealed == f"{host}: {fault.__doc__}\n"

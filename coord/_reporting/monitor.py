@@ -30,6 +30,9 @@ LASTING_SECONDS = 30.0
 _WORK_SECONDS = 10.0
 _WORK_SHARE = 0.001
 _WORK_SECONDS_MAX = 60.0
+#: A start causes these kinds until the workers are up, so they do not count during the first `_WORK_SECONDS`. The other
+#: kinds count immediately, because a job that keeps killing this process may never let it get that old.
+_CAUSED_BY_START = "delayed", "unserved", "no candidate", "overdue"
 
 
 class ProblemLog:
@@ -94,7 +97,8 @@ class ProblemMonitor:
         self._group_log = ProblemLog(loop.name)
         self._work_log = ProblemLog(loop.name)
         self._of_work: list[Problem] = []
-        self._work_due = loop.clock() + _WORK_SECONDS
+        self._work_due = loop.clock()
+        self._settled_at = self._work_due + _WORK_SECONDS
         self._problems: list[Problem] = []
         self._count()
 
@@ -145,6 +149,9 @@ class ProblemMonitor:
             self._work_due = now + _WORK_SECONDS_MAX
             return
         self._work_due = now + min(max(_WORK_SECONDS, (time.thread_time() - started) / _WORK_SHARE), _WORK_SECONDS_MAX)
+        if now < self._settled_at:
+            self._of_work = [problem for problem in self._of_work if problem.kind not in _CAUSED_BY_START]
+            self._work_due = self._settled_at
         if self._is_reporter():
             self._work_log.update(self._of_work, now)
 

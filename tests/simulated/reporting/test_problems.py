@@ -67,7 +67,7 @@ def site(monkeypatch):
         yield observed
 
 
-@pytest.mark.parametrize(("cpu_seconds", "checks"), [(0.001, 6), (0.5, 1)])
+@pytest.mark.parametrize(("cpu_seconds", "checks"), [(0.001, 7), (0.5, 2)])
 def test_only_cpu_time_delays_the_next_check_of_the_work(site, monkeypatch, cpu_seconds, checks):
     def find():
         loop.clock.return_value += 0.5
@@ -97,6 +97,19 @@ def test_a_grant_delay_is_not_reported_throughout_an_outage(site, monkeypatch):
     site.kill("c")
     site.advance(20)
     assert site.kinds("a") == {"quorum", "failing"}
+
+
+def test_a_new_monitor_counts_a_failing_job_but_not_the_effects_of_a_start(site, monkeypatch):
+    kinds = {"failing", "lock wait", "delayed", "unserved", "no candidate", "overdue"}
+    found = [grant_delay("coord", 1)._replace(kind=kind) for kind in kinds]
+    monkeypatch.setattr(monitor.ProblemMonitor, "_find_work_problems", lambda self: found)
+    for _ in range(3):
+        site.kill("a")
+        site.restart("a")
+        site.advance(7)
+        assert site.kinds("a") == {"failing", "lock wait"}
+    site.advance(5)
+    assert site.kinds("a") == kinds
 
 
 def test_a_rolling_restart_logs_nothing(site):

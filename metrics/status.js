@@ -375,11 +375,13 @@ function failuresSection({failures = []}) {
 
 const rowName = row => row.name ?? row.id ?? row.key ?? row.owner ?? String(row.term);
 const none = () => toned("dim", "none");
-const owners = lock => list(lock.holders.map(hold => hold.owner), lock.holder_count);
+/** A `coord` command often has the name of its host's member. */
+const ownerText = ({owner, command, pid}) => command ? `${owner} (${command}${pid ? `, PID ${pid}` : ""})` : owner;
+const owners = lock => list(lock.holders.map(ownerText), lock.holder_count);
 
 function lockCells(lock, waitsFor) {
   const [first] = lock.holders;
-  const waiters = lock.queue.map(waiter => waiter.waited == null ? waiter.owner : `${waiter.owner} (${duration(waiter.waited)})`);
+  const waiters = lock.queue.map(waiter => ownerText(waiter) + (waiter.waited == null ? "" : ` (${duration(waiter.waited)})`));
   return [
     lock.name,
     owners(lock) || none(),

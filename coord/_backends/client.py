@@ -26,7 +26,7 @@ from coord._consensus.raft.membership import is_long, is_name
 from coord._consensus.security.keys import Keys, check_keys
 from coord._consensus.wire.client_messages import CLIENT_NAME_BYTES_MAX, owner_of
 from coord._consensus.wire.frame import Identity, sender_name
-from coord._consensus.wire.owner_names import tagged
+from coord._consensus.wire.owner_names import tagged, with_command_pid
 from coord._features import finishing
 from coord._features.calls.caller import caller_of
 from coord._features.calls.outage_monitor import OutageMonitor
@@ -67,6 +67,8 @@ class ClientBackend(BaseBackend):
     #: Whether others may end the session as soon as this process dies. A command clears this before it starts: its
     #: program may outlive it, so its locks must last until the lease expires.
     is_watched = True
+    #: Whether the owner string shows that this process is a `coord` command.
+    _is_command = False
     #: The address that this client dials without a CURVE key, if any: the socket of a member on the same machine.
     _keyless_peer = ""
     #: Whether all work of elected leaders had ended when this client was stopped.
@@ -113,8 +115,18 @@ class ClientBackend(BaseBackend):
         self._instance = random.SystemRandom().getrandbits(32)
         self._caller.rename(own, self._owner_of(own))
 
+    def mark_as_command(self) -> None:
+        """Let the listings of elections identify this client as a `coord` command. Call this before the start."""
+        self._is_command = True
+        self._caller.rename(self._caller.name, self._owner_of(self._caller.name))
+
     def _owner_of(self, name: str) -> str:
         """Return the owner string for this client's sessions, with a tag that keeps other CURVE keys from using it."""
+        if self._is_command:
+            key = b"" if self._keys is None else self._keys.public
+            marked = tagged(owner_of(with_command_pid(name, os.getpid()), self._instance), key)
+            if not is_long(marked):
+                return marked
         plain = owner_of(name, self._instance)
         if self._keys is not None:
             return tagged(plain, self._keys.public)

@@ -1,7 +1,7 @@
 """Stores the last failure of each election and shard set in the config map, for the dashboard and `coord status`.
 
-Only a failure is written, so healthy work costs nothing. Failed work is always retried, so readers infer its recovery
-from the absence of a newer failure. That also holds if the successor runs an older release, or if the work was removed.
+Only a failure is written, so healthy work costs nothing. Readers infer a recovery from the absence of a newer failure.
+That also holds if the successor runs an older release, or if the work was removed. No retry delay depends on a record.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from coord._features.config.config_map import ConfigMap
 from coord._features.elections.leadership import Leadership
 from coord._features.jobs.stacks import describe, traceback_of
 from coord._features.locks.hold_state import request_of
+from coord._platform.interrupts import ignoring
 from coord._platform.logs import Log
 from coord._platform.mutexes import new_lock
 from coord._platform.passwords import without_passwords
@@ -61,6 +62,17 @@ def record_failure(
         return  # the loss probably caused the error, and a successor may already be working
     failure = _new_failure(caller, loop, leadership, describe(error), traceback_of(error), item, ran=ran, retry=retry)
     _store(caller, loop, work, failure, min(_WRITE_SECONDS, leadership.remaining()), is_new=True)
+
+
+def record_raised(caller: Caller, loop: Loop, work: Work, leadership: Leadership, error: BaseException) -> None:
+    """Record that `work` raised `error`, which its caller is about to receive. Blocks like `record_failure`.
+
+    The caller may handle the exception, so a write that fails is not logged, and only an interrupt is raised.
+    """
+    with ignoring(Exception):
+        failure = _new_failure(caller, loop, leadership, describe(error), traceback_of(error), "", ran=0.0, retry=0.0)
+        deadline = loop.clock() + min(_WRITE_SECONDS, leadership.remaining())
+        _write(caller, loop, work, failure._replace(raised=True), deadline, is_new=True)
 
 
 def record_stuck(

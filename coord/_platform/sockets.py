@@ -11,6 +11,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
+from coord._platform.interrupts import ignoring
+
 if sys.platform == "win32":
     HAS_UNIX_SOCKETS = False
     #: A placeholder. No address resolves to this family.
@@ -99,3 +101,13 @@ def socket_pair() -> tuple[socket.socket, socket.socket]:
         other.close()
         raise ConnectionError(errno.ECONNABORTED, "Another process connected to a private socket. Try again")
     return one, other
+
+
+def peer_pid(connection: socket.socket) -> int | None:
+    """Return the id of the process at the other end of a Unix socket, or None if the system does not reveal it."""
+    if sys.platform == "linux":
+        with ignoring(OSError):
+            credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, struct.calcsize("iII"))
+            pid: int = struct.unpack("iII", credentials)[0]
+            return pid or None  # 0 for TCP, and for a process outside this PID namespace
+    return None

@@ -38,6 +38,8 @@ class WorkFailure(NamedTuple):
     retries: dict[str, float]
     #: For how many seconds the work must run to count as recovered. A crashing loop also runs between its crashes.
     probation: float
+    #: The exception went to the caller of `run` or `lead`, which may handle it. Releases up to 0.8.0 ignore this field.
+    raised: bool = False
 
     @property
     def retry_at(self) -> float:
@@ -53,10 +55,13 @@ class WorkFailure(NamedTuple):
         if previous is None or self.at > previous.retry_at + _PROBATION_SECONDS_MAX:
             return self
         retries = previous.retries | {self.by: max(self.retry_at, previous.retries.get(self.by, 0.0))}
+        # Only the application knows when it repeats a call that has raised, so the last interval is the estimate.
+        probation = probation_after(self.at - previous.at) if self.raised else self.probation
+        has_recovered = not self.raised and self.at >= previous.recovers_at
         return self._replace(
-            failures=1 if self.at >= previous.recovers_at else previous.failures + int(is_new),
+            failures=1 if has_recovered else previous.failures + int(is_new),
             retries=_latest(retries),
-            probation=max(self.probation, previous.probation),
+            probation=max(probation, previous.probation),
         )
 
 
@@ -91,4 +96,5 @@ def decode_failure(record: KeyRecord) -> WorkFailure | None:
         failures=int(number_in(fields.get("failures")) or 1),
         retries=_latest(fields.get("retries")),
         probation=number_in(fields.get("probation")) or 0.0,
+        raised=fields.get("raised") is True,
     )

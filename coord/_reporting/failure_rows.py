@@ -1,4 +1,4 @@
-"""Adds the failures of leader hooks and shard functions to the facts, and decides which are still failing."""
+"""Adds the failures of leaders and shard functions to the facts, and decides which are still failing."""
 
 from __future__ import annotations
 
@@ -54,6 +54,8 @@ def with_failures(facts: Facts, failures: Mapping[Work, WorkFailure], now: float
                 "traceback": failure.traceback if tracebacks else None,
             }
         )
+        if failure.raised:
+            rows[-1]["raised"] = True
     rows.sort(key=lambda row: (not row["failing"], row["name"]))
     failing = {row["name"] for row in rows if row["failing"] and row["kind"] == "election"}
     listed = [elections[name] for name in sorted(elections, key=lambda name: (name not in failing, name))]
@@ -61,6 +63,8 @@ def with_failures(facts: Facts, failures: Mapping[Work, WorkFailure], now: float
 
 
 def _is_election_failing(failure: WorkFailure, election: LockRow | None, now: float) -> bool:
+    if failure.raised and failure.failures == 1:
+        return False  # the caller may have handled the exception
     if election and election["holders"]:
         # The failed term keeps the lock until its cleanup ends, and no work runs meanwhile.
         return now < failure.recovers_at or any(str(hold["token"]) == failure.token for hold in election["holders"])

@@ -8,6 +8,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Generic, TypedDict, TypeVar
 
+from coord._records.command_holder import CommandFields
+
 Row = TypeVar("Row")
 
 
@@ -23,7 +25,7 @@ class Rows(Generic[Row]):
         return self.total - len(self.listed)
 
 
-class _OptionalHolderFields(TypedDict, total=False):
+class _OptionalHolderFields(CommandFields, total=False):
     cached: bool
 
 
@@ -35,7 +37,7 @@ class HolderRow(_OptionalHolderFields):
     held: float
 
 
-class WaiterRow(TypedDict):
+class WaiterRow(CommandFields):
     owner: str
     waited: float
 
@@ -94,7 +96,11 @@ class RetryRow(TypedDict):
     at: float
 
 
-class FailureRow(TypedDict):
+class _OptionalFailureFields(TypedDict, total=False):
+    raised: bool
+
+
+class FailureRow(_OptionalFailureFields):
     """See `WorkFailure`. For a shard set, `election` is that of its planner."""
 
     kind: str

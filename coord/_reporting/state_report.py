@@ -14,6 +14,7 @@ from coord._client.view import SessionRow
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.lock_table import HoldRecord, LockRecord, Timeouts, Waiting
 from coord._consensus.wire.owner_names import shown
+from coord._records.command_holder import command_fields
 from coord._records.job_pause import active_pauses
 from coord._records.job_record import RUNNING
 from coord._records.job_summary import JobSummary
@@ -23,7 +24,7 @@ from coord._reporting.facts import Facts, report_fields
 from coord._reporting.indexed_state import IndexedState
 from coord._reporting.job_index import job_summaries
 from coord._reporting.quota_rows import scarce_quotas
-from coord._reporting.rows import HolderRow, LockRow, Rows, ShardSetRow, TimeoutsRow
+from coord._reporting.rows import HolderRow, LockRow, Rows, ShardSetRow, TimeoutsRow, WaiterRow
 from coord._reporting.sessions import session_rows
 
 #: Maximum rows of each kind, and maximum holders and waiters shown for one lock.
@@ -149,10 +150,7 @@ def _lock(lock: LockView, now: int) -> LockRow:
         "permits": lock.permits,
         "holders": [_holder(lock, hold, now) for hold in islice(lock.holders, REQUESTS_MAX)],
         "holder_count": len(lock.holders),
-        "queue": [
-            {"owner": shown(waiting.owner), "waited": max(0, now - waiting.requested_at) / NANOSECONDS}
-            for waiting in lock.queue[:REQUESTS_MAX]
-        ],
+        "queue": [_waiter(waiting, now) for waiting in lock.queue[:REQUESTS_MAX]],
         "queue_count": len(lock.queue),
     }
     if lock.timeouts:
@@ -163,9 +161,17 @@ def _lock(lock: LockView, now: int) -> LockRow:
 def _holder(lock: LockView, hold: HoldRecord, now: int) -> HolderRow:
     held = max(0, now - hold.granted_at) / NANOSECONDS
     row = HolderRow(owner=shown(hold.owner), token=hold.token, token_text=str(hold.token), held=held)
+    if fields := command_fields(hold):
+        row["command"] = fields["command"]
+        row["pid"] = fields["pid"]
     if (hold.session, hold.request) in lock.cached:
         row["cached"] = True
     return row
+
+
+def _waiter(waiting: Waiting, now: int) -> WaiterRow:
+    waited = max(0, now - waiting.requested_at) / NANOSECONDS
+    return WaiterRow(owner=shown(waiting.owner), waited=waited, **command_fields(waiting))
 
 
 def _timeouts(timeouts: Timeouts, now: int) -> TimeoutsRow:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from coord._platform.strings import first_line
+from coord._records.command_holder import owner_text
 from coord._records.job_record import RUNNING
 from coord._records.job_summary import PAUSED, KeyCounts
 from coord._records.job_trigger import run_command
@@ -71,15 +72,17 @@ def _of_lock(lock: LockRow) -> Problem | None:
         return None  # waiting for a slot is normal, and a set reports its own delays
     waiter = max(lock["queue"], key=lambda waiter: waiter["waited"], default=None)
     timeouts = lock.get("timeouts")
-    holders = ", ".join(holder["owner"] for holder in lock["holders"][:3]) or "a lock-delay"
+    holders = ", ".join(map(owner_text, lock["holders"][:3])) or "a lock-delay"
     if waiter is not None and waiter["waited"] >= LONG_WAIT_SECONDS:
         others = f" The queue has {lock['queue_count']} waiters." if lock["queue_count"] > 1 else ""
-        text = f"{waiter['owner']} has waited {duration_text(waiter['waited'])} for {holders}.{others}"
+        text = f"{owner_text(waiter)} has waited {duration_text(waiter['waited'])} for {holders}.{others}"
     elif timeouts and _keep_timing_out(timeouts):
         text = f"{timeouts['count']} calls in {duration_text(timeouts['first'])} have timed out waiting for {holders}."
     else:
         return None
     remedy = "If the holder hangs, restart its process or use `coord lock release`."
+    if any("command" in holder for holder in lock["holders"][:3]):
+        remedy = "If the command hangs or was forgotten, stop it on its host or use `coord lock release`."
     return Problem("lock wait", Subject("lock", lock["name"]), text, remedy)
 
 
@@ -109,14 +112,18 @@ def _is_being_planned(shards: ShardSetRow, elections: Rows[LockRow] | None) -> b
 
 
 def _of_failure(failure: FailureRow) -> Problem:
+    remedy = "That worker's log has the traceback."
     if failure["kind"] == "shard":
         what = f"Its function failed, most recently for item {failure['item']}"
+    elif failure.get("raised"):
+        what = f"Its leader failed {failure['failures']} times, most recently"
+        remedy = "The dashboard has the traceback. The exception went to the caller of `run` or `lead`."
     else:
         count = failure["failures"]
         what = f"Its hook failed {count} times, most recently" if count > 1 else "Its hook failed"
     text = f"{what} in {failure['by']}: {failure['error']}"
     subject = _labelled(_SUBJECT_KINDS[failure["kind"]], failure["name"])
-    return Problem("failing", subject, text, "That worker's log has the traceback.")
+    return Problem("failing", subject, text, remedy)
 
 
 def _of_job(name: str, job: JobStatus, backend: BackendName) -> Problem | None:

@@ -94,6 +94,15 @@ def zoned_time(seconds: float) -> str:
     return f"{local_time(seconds)} {zone}"
 
 
+def with_optional_column(
+    header: Sequence[str], rows: Sequence[Sequence[str]], title: str, cells: Sequence[str]
+) -> tuple[Sequence[str], Sequence[Sequence[str]]]:
+    """Append a column unless all of its `cells` are empty. It comes last, because scripts count the other columns."""
+    if not any(cells):
+        return header, rows
+    return [*header, title], [[*row, cell or "-"] for row, cell in zip(rows, cells, strict=True)]
+
+
 def table(
     header: Sequence[str],
     rows: Sequence[Sequence[str]],

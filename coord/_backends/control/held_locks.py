@@ -46,9 +46,11 @@ from coord._member.lease_file import LeaseFile
 from coord._platform.clock import clock
 from coord._platform.descriptors import owned_socket_pair
 from coord._platform.sigpipe import NO_SIGNAL
+from coord._platform.sockets import peer_pid
 from coord._platform.statements import InterruptSafeCondition
 from coord._platform.threads import wait_for
-from coord._records.names import ELECTION, ELECTION_NAME_BYTES_MAX, election_lock
+from coord._records.command_holder import LOCK_RUN, ONCE_RUN, command_value
+from coord._records.names import ELECTION, ELECTION_NAME_BYTES_MAX, NameKind, election_lock, parse_lock
 from coord.errors import ConfigurationError, CoordError, LockLost, NotHeld, OutcomeUnknown, Unavailable
 from coord.options import Options
 from coord.transports.poller import wait_readable
@@ -71,9 +73,13 @@ _STOPPING = "the node is being stopped"
 class CommandHolds:
     """The locks and leaderships that a node holds on behalf of commands. Each connection's thread serves one lock."""
 
-    def __init__(self, caller: Caller, directory: str | None) -> None:
-        """Create an empty registry. If `directory` is set, the leases granted to commands are persisted there."""
+    def __init__(self, caller: Caller, directory: str | None, pid: int | None = None) -> None:
+        """Create an empty registry. If `directory` is set, the leases granted to commands are persisted there.
+
+        pid: the process id of the only command, if that runs its own node.
+        """
         self._caller = caller
+        self._command_pid = pid
         self._ending = False
         self._changed = InterruptSafeCondition()
         self._all: set[_CommandHold] = set()
@@ -87,7 +93,8 @@ class CommandHolds:
         if timeout == 0:
             # As `Lock.acquire`: try once, without waiting in the queue.
             timeout, wait = _TRY_SECONDS, False
-        held = _CommandHold(self, self._caller, connection, _CommandLock(self._caller, **arguments))
+        lock = _CommandLock(self._caller, self._command_pid or peer_pid(connection), **arguments)
+        held = _CommandHold(self, self._caller, connection, lock)
         try:
             with self._changed:
                 if self._ending:
@@ -153,7 +160,7 @@ class CommandHolds:
 class _CommandLock(Lock):
     """A lock whose holds another process uses. It may also be the lock of an election."""
 
-    def __init__(self, caller: Caller, kind: str, name: str, value: Any, **options: Any) -> None:
+    def __init__(self, caller: Caller, pid: int | None, kind: str, name: str, value: Any, **options: Any) -> None:
         self.repeats = kind == REPEATED_ELECTION
         if self.repeats:
             kind = "election"
@@ -163,6 +170,7 @@ class _CommandLock(Lock):
             raise ConfigurationError("value can be set only for an election")
         super().__init__(caller, name if kind == "lock" else kind, **options)
         self.label, self._published = f"{kind} {name!r}", b""
+        self._command_pid = pid
         if kind == "election":
             self.name = election_lock(check_name(name, kind, ELECTION_NAME_BYTES_MAX))
             self._published = encode(value)
@@ -170,6 +178,10 @@ class _CommandLock(Lock):
     def _new_hold(self, loop: Loop, notify: Callable[[Any], None], wait: bool) -> Hold:
         request = request_of(hold := super()._new_hold(loop, notify, wait))
         request.value, request.is_delegated = self._published, True
+        if not self.name.startswith(ELECTION):
+            # `coord lock run` may take a job's lock too, to keep the job from running. A job's own run never waits.
+            is_job = not wait and parse_lock(self.name).kind is NameKind.JOB
+            request.value = command_value(ONCE_RUN if is_job else LOCK_RUN, self._command_pid)
         return hold
 
 

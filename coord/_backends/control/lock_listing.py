@@ -14,6 +14,7 @@ from coord._consensus.wire.version import active
 from coord._features.calls.caller import Caller
 from coord._features.calls.member_view import MemberView
 from coord._features.calls.remote_view import RemoteView
+from coord._records.command_holder import command_fields
 
 
 def has_quorum(caller: Caller) -> bool:
@@ -76,4 +77,5 @@ def _describe(holder: HoldRecord, facts: LockFacts) -> dict[str, Any]:
         "slot": holder.slot,
         "held_s": max(0, facts.time - holder.granted_at) / NANOSECONDS,
         **({"cached": True} if (holder.session, holder.request) in facts.cached else {}),
+        **command_fields(holder),
     }

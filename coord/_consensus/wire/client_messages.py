@@ -217,7 +217,8 @@ class QueryRequest:
       number of holders, length of the queue). A client that supports protocol version 4 also gets the
       (session, request) of each cached hold, as further fields. At most ROWS_MAX of each. Holders have the fields of
       `coord._consensus.machine.lock_table.HoldRecord`, those in the queue the fields of `Waiting`, all with b"" as
-      `value`. Delays are (slot, not before, not before for shared requests, owner).
+      `value` unless that names a `coord` command. Delays are (slot, not before, not before for shared requests,
+      owner).
     - "locks" (prefix, after): (names, whether there are more). In order, from the first above `after` on.
     - "sessions" (after): a page of `SessionRow`s as JSON, in order, whose ids are above `after`. Needs protocol 6.
     - "leader" (lock): the holder of an election's lock: (owner, token, value, for how long it has held it), or None.

@@ -21,6 +21,17 @@ def shown(owner: str) -> str:
     return owner.partition("~")[0]
 
 
+def with_command_pid(name: str, pid: int) -> str:
+    """Return the start of a `coord` command's owner string. The result must get an instance and a tag."""
+    return f"{name}~{pid}"
+
+
+def command_pid(owner: str) -> int | None:
+    """Return the process id in the owner string of a `coord` command, or None for any other owner."""
+    parts = owner.split("~")
+    return int(parts[1]) if len(parts) == 3 and parts[1].isdecimal() else None
+
+
 def tagged(owner: str, key: bytes) -> str:
     """Return the client's `owner` string with the tag of its public key, which is b"" for a client without a key."""
     digest = hashlib.blake2b(owner.encode(), key=key, digest_size=5, person=b"coord owner").digest()

@@ -32,11 +32,13 @@ from coord._features.locks.lock import check_delay, gate_notice
 from coord._features.running.enclosing import current_run, working_under
 from coord._features.running.reports import report_leader_check, report_loss, report_loss_hook
 from coord._features.usage.arguments import FOREVER, check_name, check_number, check_ttl, timeout_seconds
+from coord._features.work_failures import record_raised
 from coord._platform.callbacks import check_result, check_sync
 from coord._platform.logs import Log
 from coord._platform.scopes import Scope
 from coord._platform.statements import contextmanager_with_backstop
 from coord._records.names import ELECTION_NAME_BYTES_MAX, election_lock
+from coord._records.work import Work
 from coord.errors import (
     CoordError,
     LockTimeout,
@@ -172,6 +174,8 @@ class Election:
         the election or in an iteration over a watch. Raises the exception from `fn`, Moved, or the error that stopped
         the member. In all cases the candidate has resigned.
         Raises TypeError if `fn` is a coroutine or generator function, or returns an awaitable or a generator.
+
+        An exception from `fn` is also recorded for `coord status` and the dashboard. It is a problem if it repeats.
         """
         check_sync(fn, "Election.run")
         await_start = start_waiter(self)
@@ -193,6 +197,7 @@ class Election:
         timeout: how many seconds to wait before raising LockTimeout. -1 waits forever, and None uses `default_timeout`.
 
         Raises LeadershipLost on entry or exit if leadership was lost, unless the block raised its own exception.
+        That exception is recorded, as for `run`.
         """
         seconds = timeout_seconds(timeout, self._caller.default_timeout)
         # With `timeout=0`, the call waits for one response within the default timeout.
@@ -315,6 +320,8 @@ class Election:
             self._campaign.end_term(term)
             return verdict
         loss = why_not_held(term.leadership) if verdict is Verdict.RAISE_LOSS else None
+        if error is not None:
+            record_if_crash(self, error)  # after the verdict, which a loss during the write must not change
         self._campaign.leave_body(term)
         self._candidate.release()
         if loss is not None:
@@ -352,6 +359,13 @@ def happened_to(election: Election) -> Happened:
     """Return the events in the term of the `lead` block that is open."""
     campaign = election._candidate.campaign
     return Happened.LOSS if (term := campaign.term) is None else endings.happened_in(term, campaign.is_wanted)
+
+
+def record_if_crash(election: Election, error: BaseException) -> None:
+    """Record the exception that ends the open body of `run` or `lead`, if it is a failure. Blocks briefly."""
+    term = election._campaign.term
+    if term is not None and endings.is_crash(error, happened_to(election)):
+        record_raised(election._caller, term.loop, Work("election", election.name), term.leadership, error)
 
 
 @contextmanager

@@ -8,7 +8,16 @@ from enum import Enum, Flag, auto
 from coord._features.elections.term import Cause, State, Term
 from coord._features.running.enclosing import call_for
 from coord._platform.interrupts import interrupt_in
-from coord.errors import CoordError, ErrorKind, LeadershipLost, OutcomeUnknown, OwnershipError, RetryableError, kind_of
+from coord.errors import (
+    ClosedError,
+    CoordError,
+    ErrorKind,
+    LeadershipLost,
+    OutcomeUnknown,
+    OwnershipError,
+    RetryableError,
+    kind_of,
+)
 
 
 class Happened(Flag):
@@ -85,6 +94,17 @@ def decide(form: Form, error: BaseException | None, happened: Happened) -> Verdi
     if happened & form.voids_error or (form.repeats and isinstance(error, LeadershipLost)):
         return cut_short
     return Verdict.ACCEPT
+
+
+def is_crash(error: BaseException | None, happened: Happened) -> bool:
+    """Return whether `error`, which ends a call of `run` or `lead`, is recorded as a failure of the work."""
+    if not isinstance(error, Exception) or isinstance(error, LeadershipLost):
+        return False
+    if happened & (Happened.LOSS | Happened.DISMISSAL):
+        return False
+    if isinstance(error, ClosedError) and Happened.STOPPING in happened:
+        return False  # a stop or a resignation has ended one of the work's calls
+    return interrupt_in(error) is None
 
 
 def is_requested_end(error: BaseException, happened: Happened) -> bool:

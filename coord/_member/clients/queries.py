@@ -56,7 +56,8 @@ from coord._member.registers import Registers
 from coord._member.report import Report
 from coord._member.state import ReplicaState
 from coord._member.status import MemberRow, ReplicaStatus
-from coord._records.names import JOB
+from coord._records.command_holder import command_fields
+from coord._records.names import ELECTION, JOB
 from coord._reporting.sessions import session_row
 from coord.errors import CoordError
 
@@ -603,14 +604,15 @@ def _flag(argument: object) -> bool:
 
 
 def _lock_rows(requests: Sequence[HoldRecord] | Sequence[Waiting]) -> tuple[tuple[Any, ...], ...]:
-    """Encode as many holders or waiters as fit in a message, without their values."""
+    """Encode as many holders or waiters as fit in a message. A value is included only if it names a command."""
     rows = []
     room = 4 * PAGE_BYTES
     for request in requests[:ROWS_MAX]:
-        room -= 2 * ROW_BYTES + len(request.name) + len(request.owner)
+        value = request.value if not request.name.startswith(ELECTION) and command_fields(request) else b""
+        room -= 2 * ROW_BYTES + len(request.name) + len(request.owner) + len(value)
         if room < 0:
             break
-        rows.append(tuple(request._replace(value=b"")))
+        rows.append(tuple(request._replace(value=value)))
     return tuple(rows)
 
 

@@ -8,6 +8,7 @@ from typing import Any
 
 from coord._consensus.wire.peer_messages import HEALTHY
 from coord._features.jobs.records import timestamp
+from coord._records.command_holder import owner_text
 from coord._reporting.problem_fields import problems_in, status_fields, unchecked_line
 from coord._reporting.problem_kinds import NOTICE
 from coord._reporting.work_problems import duration_text
@@ -158,9 +159,9 @@ def election_lines(status: Mapping[str, Any]) -> list[str]:
 
 
 def _election_row(election: Mapping[str, Any], failure: Mapping[str, Any] | None) -> list[str]:
-    leader = ", ".join(hold["owner"] for hold in election["holders"])
+    leader = ", ".join(map(owner_text, election["holders"]))
     retrying = [f"{one['owner']} (retry delay)" for one in failure["retrying"]] if failure else []
-    candidates = ([waiter["owner"] for waiter in election["queue"]] + retrying)[:_CANDIDATES_MAX]
+    candidates = ([owner_text(waiter) for waiter in election["queue"]] + retrying)[:_CANDIDATES_MAX]
     if unlisted := election["queue_count"] + len(retrying) - len(candidates):
         candidates.append(f"and {unlisted} more")
     last = "-"

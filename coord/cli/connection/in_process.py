@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import random
 import socket
 import threading
@@ -63,6 +64,7 @@ def start_client(settings: Settings, timeout: float | None, role: Role = Role.WR
         backend = backend_of(client)
         assert isinstance(backend, ClientBackend)
         backend.is_watched = False
+        backend.mark_as_command()
         if isinstance(backend, StoreBackend):
             backend.role = role
         return client
@@ -95,7 +97,7 @@ class InProcessConnection(ControlClient):
     def __init__(self, node: Coordinator, holds: CommandHolds | None = None) -> None:
         self.node = node
         self._owns_node = False
-        self._holds = holds or CommandHolds(caller_of(node), None)
+        self._holds = holds or CommandHolds(caller_of(node), None, os.getpid())
         self._reader = FrameReader()
         self._socket, theirs = socket_pair()
         self._thread = threading.Thread(target=self._serve, args=(theirs,), name="coord-control-request", daemon=True)

@@ -217,6 +217,7 @@ class _StandbyBackend(SharedBackend):
         self._is_local_only = is_local_only
         self._keys = keys  # only for the client
         self._make_member = partial(_make_member, self._attach, replace(self.config, registry=None))
+        self.mark_as_command()
         # Locks, elections and job records name the member, as they do when the member holds the command's lock.
         self.take_name_of_member()
 

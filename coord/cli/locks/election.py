@@ -14,13 +14,14 @@ from coord._features.elections.transfers.listing import ElectionRow
 from coord._features.elections.transfers.operation import NoAnswer, transfer
 from coord._features.usage.arguments import check_name
 from coord._platform.strings import printable
+from coord._records.command_holder import candidate_fields, command_text
 from coord._records.election_transfer import WAIT_SECONDS_MAX
 from coord._records.names import ELECTION_NAME_BYTES_MAX
 from coord.cli.connection.job_store import ANSWER_SECONDS, ControlStore
 from coord.cli.connection.selection import selected
 from coord.cli.data.config import check_release
 from coord.cli.flags import add_node_arguments, seconds
-from coord.cli.output import report, table
+from coord.cli.output import report, table, with_optional_column
 from coord.cli.subparsers import Subparsers
 
 
@@ -56,7 +57,8 @@ def _ls(args: argparse.Namespace) -> int:
         check_release(args, client, "list candidates")
         elections = [_as_json(election) for election in _list(client, None)]
     header = "ELECTION", "LEADER", "FOR", "TOKEN", "CANDIDATES"
-    return report(args, elections, table(header, list(map(_cells, elections))) if elections else ["no elections"])
+    columns = with_optional_column(header, list(map(_cells, elections)), "COMMAND", list(map(command_text, elections)))
+    return report(args, elections, table(*columns) if elections else ["no elections"])
 
 
 def _transfer(args: argparse.Namespace) -> int:
@@ -89,6 +91,7 @@ def _as_json(election: ElectionRow) -> dict[str, Any]:
         "token": leader and leader["token"],
         "held_s": leader and leader["held_s"],
         "candidates": [shown(candidate["owner"]) for candidate in election["candidates"]],
+        **(candidate_fields(leader["owner"]) if leader else {}),
     }
 
 

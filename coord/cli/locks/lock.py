@@ -11,6 +11,7 @@ from typing import Any
 from coord._backends.control.client import ControlClient
 from coord._backends.control.errors import FAILED, OK, CommandError
 from coord._features.jobs.records import not_marked_warning
+from coord._records.command_holder import command_text
 from coord._records.job_keys import ENDED_SECONDS, ended_paths
 from coord.cli.connection.selection import selected
 from coord.cli.flags import add_node_arguments, add_timeout, seconds
@@ -18,7 +19,7 @@ from coord.cli.locks.child import Child, Signals, find
 from coord.cli.locks.init import fork_if_pid_1
 from coord.cli.locks.session import SESSION_END_HELP, end_all, sessions
 from coord.cli.locks.supervisor import TERMINATION_HELP, Lost, Supervisor, add_grace, print_notice, request_hold
-from coord.cli.output import complain, print_json, printable, report, table
+from coord.cli.output import complain, print_json, printable, report, table, with_optional_column
 from coord.cli.subparsers import Subparsers
 
 #: Extra seconds to wait for the node's response, beyond the request's timeout.
@@ -125,9 +126,10 @@ def ls(args: argparse.Namespace) -> int:
     with selected(args).read() as client:
         locks = client.rows("locks", prefix=args.prefix)
     rows = [row for lock in locks for row in _rows(lock)]
+    commands = [command_text(holder) for lock in locks for holder in lock["holders"] or [{}]]
     numbers = frozenset(("PERMITS", "TOKEN", "SLOT", "HELD", "WAITING", "DELAYED"))
     header = ("NAME", "MODE", "PERMITS", "OWNER", "TOKEN", "SLOT", "HELD", "WAITING", "DELAYED")
-    return report(args, locks, table(header, rows, numbers))
+    return report(args, locks, table(*with_optional_column(header, rows, "COMMAND", commands), numbers))
 
 
 def _rows(lock: dict[str, Any]) -> list[list[str]]:

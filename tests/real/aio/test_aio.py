@@ -320,6 +320,28 @@ def test_lead_holds_the_leadership_and_run_returns_the_result(one) -> None:
     run(main())
 
 
+def test_a_crash_of_the_leader_is_recorded_before_it_is_raised(one, monkeypatch) -> None:
+    monkeypatch.setattr("coord._features.work_failures._WRITE_SECONDS", MAX_WAIT)
+
+    async def fail(leadership: coord.Hold, kind: type[BaseException]) -> None:
+        raise kind("offline")
+
+    async def main() -> None:
+        async with one() as node:
+            election = node.election("scheduler")
+            for kind in OSError, asyncio.CancelledError:
+                with pytest.raises(kind):
+                    await election.run(fail, kind)
+                with pytest.raises(kind):
+                    async with election.lead() as leadership:
+                        await fail(leadership, kind)
+                record = await node.config.get("coord/failures/election/scheduler", linearizable=True)
+                assert (record["error"], record["failures"]) == ("OSError('offline')", 2)
+                assert "in fail" in record["traceback"]
+
+    run(main())
+
+
 def test_a_deposed_leader_is_cancelled_and_campaigns_again(one, lose_session) -> None:
     async def main() -> None:
         async with one() as node:

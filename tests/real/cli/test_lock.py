@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import signal
 import struct
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -99,11 +100,13 @@ def test_ls(at: tuple[str, str], journal: Journal, hold: LockRun) -> None:
     assert held.pop("held_s") >= 0
     assert 0 < held.pop("revision") < held["token"]
     assert int(held.pop("session"), 16) > 0
-    assert held == {"owner": "node", "token": token, "slot": 0}
+    assert held.pop("pid") == (holder.process.pid if sys.platform == "linux" else None)
+    assert held == {"owner": "node", "token": token, "slot": 0, "command": "coord lock run"}
     header, row = output("lock", "ls", "ls/", *at).splitlines()
-    assert header.split() == ["NAME", "MODE", "PERMITS", "OWNER", "TOKEN", "SLOT", "HELD", "WAITING", "DELAYED"]
+    assert header.split()[:9] == ["NAME", "MODE", "PERMITS", "OWNER", "TOKEN", "SLOT", "HELD", "WAITING", "DELAYED"]
+    assert row.index("coord lock run") == header.index("COMMAND")
     cells = row.split()
-    assert [*cells[:6], *cells[7:]] == ["ls/a", "exclusive", "1", "node", str(token), "0", "1", "-"]
+    assert [*cells[:6], *cells[7:9]] == ["ls/a", "exclusive", "1", "node", str(token), "0", "1", "-"]
     assert parsed("lock", "ls", "no/such/", *at) == []
     assert holder.end() == 0
     assert waiter.wait() == 0

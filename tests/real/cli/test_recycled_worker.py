@@ -1,6 +1,8 @@
 """A command's program continues when the worker that runs the member exits."""
 
+import json
 import signal
+import sys
 from argparse import Namespace
 from contextlib import ExitStack
 
@@ -48,6 +50,39 @@ def test_on_one_machine(workdir):
             (workdir / "flag").touch()
             assert [command.wait() for command in commands] == [0, 0, 0]
             assert holders(directory) == []
+
+
+@pytest.mark.parametrize("has_own_session", [True, False])
+def test_the_listings_identify_each_command(workdir, monkeypatch, has_own_session):
+    monkeypatch.setattr("coord._reporting.work_problems.LONG_WAIT_SECONDS", 0.0)
+    directory = str(workdir / "d")
+    start = coord.open if has_own_session else coord.Node
+    with start("web", data_dir=directory, registry=None, options=OPTIONS) as here, ExitStack() as stack:
+        here.wait_ready(MAX_WAIT)
+        commands = start_programs(stack, directory, workdir / "flag")
+        pids = [one.process.pid if has_own_session or sys.platform == "linux" else None for one in commands]
+        here.lock("own").acquire(timeout=MAX_WAIT)
+        locks = json.loads(output("lock", "ls", "-d", directory, "-o", "json"))
+        found = {lock["name"]: (one.get("command"), one.get("pid")) for lock in locks for one in lock["holders"]}
+        assert found == {
+            "x": ("coord lock run", pids[0]),
+            "once:x": ("coord once run", pids[1]),
+            "election:leader": ("coord run-if-leader", pids[2]) if has_own_session else (None, None),
+            "own": (None, None),
+        }
+        label = "coord lock run" + (f", PID {pids[0]}" if pids[0] else "")
+        assert output("lock", "ls", "x", "-d", directory).rstrip().endswith(label)
+        assert here.election("leader").leader().value is None
+
+        waiter = Process("lock", "run", "x", "-d", directory, "--", "true")
+        stack.callback(waiter.end, signal.SIGKILL)
+        status = until(lambda: "lock wait" in (text := output("status", "-d", directory)) and text)
+        assert f"for web ({label}). If the command hangs or was forgotten, stop it" in status
+        if has_own_session:
+            assert f"web (coord run-if-leader, PID {pids[2]})" in status
+            assert f"coord run-if-leader, PID {pids[2]}" in output("election", "ls", "-d", directory)
+        (workdir / "flag").touch()
+        assert [command.wait() for command in (*commands, waiter)] == [0] * 4
 
 
 @pytest.mark.parametrize("has_key", [True, False])

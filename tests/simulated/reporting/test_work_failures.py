@@ -1,7 +1,9 @@
-"""When failing leader hooks and shard functions are problems, and what their records cost, in virtual time."""
+"""When failing leaders and shard functions are problems, and what their records cost, in virtual time."""
 
 from __future__ import annotations
 
+import asyncio
+import signal
 import uuid
 from contextlib import suppress
 
@@ -14,6 +16,7 @@ from coord._platform import logs
 from coord._records.work_failure import FAILURES
 from coord._reporting.facts import facts_in
 from coord._reporting.failure_rows import read_failures, with_failures
+from coord._reporting.problems import find_problems
 from coord.testing import Group
 from support.waiting import MAX_WAIT
 
@@ -26,11 +29,14 @@ def group():
         yield group
 
 
-def rows(node):
+def facts_of(node):
     caller = caller_of(node)
     loop = caller.running_loop()
-    facts = with_failures(facts_in(loop.engine.report.build()), read_failures(caller.config()), loop.wall_clock())
-    return facts.failures
+    return with_failures(facts_in(loop.engine.report.build()), read_failures(caller.config()), loop.wall_clock())
+
+
+def rows(node):
+    return facts_of(node).failures
 
 
 def states(node):
@@ -231,3 +237,104 @@ def test_a_loop_that_returns_early_is_logged_once(group, caplog, monkeypatch, on
         election.resign()
     logs.flush(MAX_WAIT)
     assert caplog.text.count("returned before") == caplog.text.count("'mailer' returned before") == warnings
+
+
+def in_block(election, work):
+    with election.lead() as leadership:
+        work(leadership)
+
+
+each_call = pytest.mark.parametrize("call", [coord.Election.run, in_block])
+
+
+@each_call
+@pytest.mark.parametrize("pause", [0, 100])
+def test_an_exception_for_the_caller_is_a_problem_only_while_it_repeats(group, caplog, call, pause):
+    group.leader()
+    node = group["a"]
+    loop = caller_of(node).running_loop()
+    election = node.election("alerts")
+    for count in 1, 2, 3:
+        group.run(pause)
+        assert states(node) == [[], [False], [True]][count - 1]
+        started = loop.clock()
+        with pytest.raises(ZeroDivisionError):
+            call(election, lambda leadership: 1 / 0)
+        assert loop.clock() - started < 1, "no retry delay applies"
+        [row] = rows(node)
+        assert (row["failures"], row["failing"], row["retrying"]) == (count, count > 1, [])
+    [problem] = find_problems(facts_of(node))
+    assert problem.text.startswith("Its leader failed 3 times, most recently in a: ZeroDivisionError")
+    election.volunteer()
+    group.run(max(15, 2 * pause) + 2)
+    assert states(node) == [False]
+    logs.flush(MAX_WAIT)
+    assert not election.failures and not [record for record in caplog.records if record.levelname != "INFO"]
+
+
+@each_call
+@pytest.mark.parametrize("kind", [SystemExit, KeyboardInterrupt, asyncio.CancelledError])
+def test_an_exit_or_a_cancellation_is_not_recorded(group, call, kind):
+    def work(leadership):
+        raise kind
+
+    with pytest.raises(kind):
+        call(group["a"].election("alerts"), work)
+    assert rows(group["a"]) == []
+
+
+@each_call
+def test_an_exception_from_a_signal_handler_is_not_recorded(group, call):
+    previous = signal.signal(signal.SIGINT, lambda number, frame: 1 / 0)
+    try:
+        with pytest.raises(ZeroDivisionError):
+            call(group["a"].election("alerts"), lambda leadership: signal.raise_signal(signal.SIGINT))
+    finally:
+        signal.signal(signal.SIGINT, previous)
+    assert rows(group["a"]) == []
+
+
+@each_call
+def test_a_call_that_a_stop_has_ended_is_not_recorded(group, call):
+    def work(leadership):
+        leadership.release()
+        raise coord.ClosedError("stopped")
+
+    with pytest.raises(coord.ClosedError):
+        call(group["a"].election("alerts"), work)
+    assert rows(group["a"]) == []
+
+
+@each_call
+def test_an_exception_after_a_loss_is_not_recorded(group, call):
+    node = group.followers()[0]
+    terms = []
+
+    def work(leadership):
+        terms.append(leadership)
+        if len(terms) == 1:
+            group.partition([node.name], [name for name in group.names if name != node.name])
+            group.run(12)
+            group.heal()
+            group.run(5)
+            raise OSError("fenced")
+
+    with suppress(OSError):
+        call(node.election("alerts"), work)
+    assert rows(node) == []
+
+
+@each_call
+@pytest.mark.parametrize("lease_left", [0.5, 5])
+def test_an_outage_neither_replaces_the_exception_nor_logs_its_record(group, caplog, call, lease_left):
+    node = group.followers()[0]
+
+    def work(leadership):
+        group.partition([node.name], [name for name in group.names if name != node.name])
+        group.run(leadership.remaining() - lease_left)
+        raise OSError("offline")
+
+    with pytest.raises(OSError, match="offline"):
+        call(node.election("alerts"), work)
+    logs.flush(MAX_WAIT)
+    assert "not recorded" not in caplog.text

@@ -187,12 +187,12 @@ class HostMember(MemberBackend):
 
     def obstacle_to_move(self) -> str:
         """Return the reason why the member cannot move to another process now, or ""."""
+        if self._caller.loop is not None and member_of(self._caller.loop).missing_files:
+            return "its data directory is incomplete, so no other process could load its data"
         if self._control.in_use:
             return "moving it would end a running coord command"
         if self._caller.loop is not None and member_of(self._caller.loop).service.queries.is_changing_group:
             return "moving it would interrupt a change of the membership or the leader"
-        if self._caller.loop is not None and member_of(self._caller.loop).missing_files:
-            return "its data directory is incomplete, so no other process could load its data"
         if self.config.metrics is not None and has_application_metrics(self.config.registry):
             return "a helper process could not serve the application's metrics on the metrics port"
         return ""

@@ -185,6 +185,11 @@ class EtcdEngine(EngineBase):
     def may_decide(self) -> bool:
         return self.failure is None and not self.gateway.all_failed
 
+    @property
+    def problem(self) -> str:
+        """The reason why requests are not being answered, as far as it is known."""
+        return self.gateway.report()
+
     def is_ready(self) -> bool:
         """Return whether etcd responds and has recently had a leader. Any thread may call this method."""
         return self.may_decide() and self._loop.clock() - self.leader_confirmed_at < self.options.jeopardy

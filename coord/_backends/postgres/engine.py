@@ -41,6 +41,8 @@ from coord.transports.base import Arrival, PeerEvent
 
 _log = Log("coord.net")
 
+_NO_RESPONSE = "PostgreSQL has accepted the login, but has not responded to a query yet"
+
 
 class PostgresEngine(EngineBase):
     """Implements `coord._member.local_copy.LocalCopy`."""
@@ -85,6 +87,9 @@ class PostgresEngine(EngineBase):
         self.write_error = ""
         self._is_appending = False
         self._has_append_failed = False
+        #: The error that ended the previous connection, until a response disproves it. A login does not, because it
+        #: succeeds even while the tables are locked.
+        self._last_error = _NO_RESPONSE
 
     def watch_neighbours(self) -> None:
         """Close the sessions of processes that die on this machine. This reads files, so simulations omit it."""
@@ -135,10 +140,10 @@ class PostgresEngine(EngineBase):
         if not self.link.is_open:
             return self.link.problem
         if not self._follower.is_synced:
-            return self._follower.problem or "this process is loading the group's state"
+            return self._follower.problem or self._last_error or "this process is loading the group's state"
         if self._applier.doubtful:
             return "an earlier holder's lease may still be valid, and this process is timing it"
-        return ""
+        return self._last_error
 
     @property
     def is_compacting(self) -> bool:
@@ -257,10 +262,12 @@ class PostgresEngine(EngineBase):
             self.end(refusal)
         self._check_connection()
         if not self.link.is_open:
+            self._last_error = _NO_RESPONSE  # the next successful login disproves this error
             self._warn()  # a lost connection is an outage only if it cannot be replaced
 
     def _check_connection(self) -> None:
         if self._lifecycle.detect_loss(self.now):
+            self._last_error = self.link.problem
             # A single failure may be a lost connection. Before the second one, a login and a read have succeeded.
             self.write_error = self.link.problem if self._is_appending and self._has_append_failed else ""
             self._has_append_failed = self._is_appending
@@ -282,6 +289,9 @@ class PostgresEngine(EngineBase):
         self._check_connection()
 
     def _on_response(self, response: Page | links.Fetched) -> None:
+        # A lock on the tables may block only writes, so a read does not disprove the error of an append.
+        if self._is_appending or not self._has_append_failed or isinstance(response, links.Fetched):
+            self._last_error = ""
         if self._is_appending:
             self.write_error = ""
             self._is_appending = False

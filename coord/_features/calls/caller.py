@@ -257,8 +257,9 @@ class Caller:
 
     def still_starting(self) -> Unavailable:
         engine: object = loop.engine if (loop := self.loop) is not None and loop.running else None
-        problem = engine.problem if isinstance(engine, _Diagnosing) else ""
-        why = f": {problem}" if problem else ". Its member may be paused, or may be loading its data"
+        why = ". Its member may be paused, or may be loading its data"
+        if isinstance(engine, _Diagnosing):
+            why = f": {engine.problem or 'the server has not responded'}"
         return Unavailable(
             f"The call timed out and had no effect, because {self.name!r} is still starting{why}. The start continues "
             "in the background. Retry, or call start() first."

@@ -428,3 +428,18 @@ def test_a_raised_epoch_applies_to_running_clients_and_never_decreases(etcd):
     assert [raise_epoch(etcd.gateway, LAYOUT, least, soon()).number for least in (epoch, 1)] == [epoch, epoch]
     token = take(client, "other", fenced=True).token
     assert token == (epoch << EPOCH_SHIFT) + pairs(etcd, LAYOUT.lock("other"))[0].created
+
+
+def test_a_call_during_the_start_names_the_server_that_does_not_respond(etcd):
+    etcd.leader().freeze()
+    here = coord.from_env(endpoints=etcd.address, registry=None)
+
+    def error():
+        with pytest.raises(coord.Unavailable) as raised:
+            here.config.put("key", 1, timeout=0.1)
+        return str(raised.value)
+
+    try:
+        until(lambda: "is still starting: etcd is not responding" in error(), "the call names etcd")
+    finally:
+        here.stop(0)

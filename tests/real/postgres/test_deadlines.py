@@ -48,6 +48,7 @@ def test_a_worker_leaves_no_connection_behind_a_table_lock(postgres, connect, bl
     pid = until(lambda: postgres.ask(reading), "a read waits")[0]
     until(lambda: not is_left(pid), "the connection has ended")
     until(lambda: "holds a lock" in caplog.text, "the log suggests the cause")
+    assert "is loading" not in caplog.text
     blocker.rollback()
     assert here.config.put("k", 1, timeout=MAX_WAIT)
 

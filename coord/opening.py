@@ -161,8 +161,9 @@ class Opened(Client):
         )
         backend.needs_metrics = not lazy
         self._config = backend.config
-        new_client = partial(Client, attach_address(str(backend.config.data_dir)), group=config.group)
-        self._caller.serving.ask_group = partial(ask_group, self._caller, new_client)
+        data_dir = str(backend.config.data_dir)
+        new_client = partial(Client, attach_address(data_dir), group=config.group)
+        self._caller.serving.ask_group = partial(ask_group, self._caller, new_client, data_dir)
         self._caller.lifecycle.make_restartable(lazy=lazy, attach=on_fork == "attach", timeout=bounded_timeout(timeout))
 
     def __repr__(self) -> str:

@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
+from contextlib import ExitStack
 
+from coord._consensus.storage.directory import IDENTITY
+from coord._consensus.storage.liveness import COMMAND, LivenessLock
+from coord._consensus.wire.version import NEWEST
 from coord._features.calls.caller import Caller, caller_of
 from coord._features.coordinator import Coordinator
 from coord._features.jobs.definition import DECLARED
@@ -14,14 +19,22 @@ from coord._features.jobs.store import CoordinatorStore
 _TIMEOUT_SECONDS = 5.0
 
 
-def ask_group(caller: Caller, new_client: Callable[[], Coordinator]) -> list[str]:
-    """Return the unserved work of `caller`. A temporary client asks, so that this process starts no member."""
-    client = new_client().start(_TIMEOUT_SECONDS)
-    try:
+def ask_group(caller: Caller, new_client: Callable[[], Coordinator], data_dir: str | None = None) -> list[str]:
+    """Return the unserved work of `caller`. A temporary client asks, so that this process starts no member.
+
+    data_dir: the directory of the member, if `caller` is one of its workers.
+    """
+    client = new_client()
+    with ExitStack() as stack:
+        # A member syncs all lock commands once a client without a liveness lock has attached. However, such a file
+        # would prevent the first start in a directory that has no identity yet.
+        if data_dir is not None and os.path.exists(os.path.join(data_dir, IDENTITY)):
+            instance = caller_of(client).owner.rpartition("~")[2]
+            for name in (COMMAND + instance, instance):  # like a command, this client will not take over the member
+                stack.callback(LivenessLock(data_dir, name, NEWEST).release)
+        stack.callback(client.start(_TIMEOUT_SECONDS).stop)
         sessions = caller_of(client).view.sessions(_TIMEOUT_SECONDS)
         schedules = serving_workers(CoordinatorStore(caller_of(client)))
-    finally:
-        client.stop()
     served = (work.partition(" ") for session in sessions for work in session.serves)
     unserved = set(caller.activities(served=True)) - {"schedules"} - {f"{kind} {name!r}" for kind, _, name in served}
     declared = [*DECLARED.get(caller), *SETS.get(caller)]

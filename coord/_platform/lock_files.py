@@ -6,6 +6,7 @@ includes the file ID: its device and inode. No other file on the machine has tha
 
 from __future__ import annotations
 
+import errno
 import os
 from typing import NamedTuple
 
@@ -16,6 +17,8 @@ from coord._platform.interrupts import ignoring
 from coord._platform.ownership import keep_owner
 
 _FILE_BYTES_MAX = 1024
+#: Only a sweep at exactly the wrong moment makes an attempt fail, so this limit merely rules out an endless loop.
+_ATTEMPTS_MAX = 5
 
 
 class LockFile:
@@ -26,14 +29,23 @@ class LockFile:
         self._pid = os.getpid()
         self._files = Descriptors()
         self._descriptor = -1
+        #: The file descriptors of the files that another process removed before `acquire` had locked them.
+        self._removed: list[int] = []
 
     def acquire(self, path: str, flags: int) -> str:
         """Create and lock the file, and return its file ID. After an OSError, call `release` or `close`."""
         self.path = path
-        self._descriptor = self._files.open(path, os.O_RDWR | os.O_CREAT | flags)
-        keep_owner(path, self._descriptor)
-        lock(self._descriptor)
-        return _file_id(self._descriptor)
+        for _ in range(_ATTEMPTS_MAX):
+            self._descriptor = self._files.open(path, os.O_RDWR | os.O_CREAT | flags)
+            keep_owner(path, self._descriptor)
+            lock(self._descriptor)
+            if os.path.lexists(path):
+                return _file_id(self._descriptor)
+            # Until it was locked, the file looked like that of a dead process, and a probe has removed it. It stays
+            # locked, because another probe that has already opened it would otherwise remove its replacement.
+            self._removed.append(self._descriptor)
+            self._descriptor = -1
+        raise FileNotFoundError(errno.ENOENT, "Other processes keep removing the lock file", path)
 
     def write(self, data: bytes) -> None:
         files.write_at(self._descriptor, data, 0)
@@ -46,9 +58,11 @@ class LockFile:
         self.close()
 
     def close(self) -> None:
-        with ignoring(OSError):  # the file descriptor is closed even after an error
-            self._files.close(self._descriptor)
+        for descriptor in (self._descriptor, *self._removed):
+            with ignoring(OSError):  # the file descriptor is closed even after an error
+                self._files.close(descriptor)
         self._descriptor = -1
+        self._removed = []
 
 
 class Probe(NamedTuple):

@@ -21,7 +21,7 @@ from coord._platform.lock_files import LockFile, probe
 PREFIX = "alive-"
 #: The prefix of the locks of processes that run the member. All other locks belong to workers.
 _MEMBER = "member-"
-#: The prefix of a second lock, which marks the worker with that name as a `coord` command.
+#: The prefix of a second lock, which marks the worker with that name as a `coord` command or a temporary client.
 COMMAND = "command-"
 #: The newest protocol version of the release whose workers leave their file empty.
 _VERSION_IF_EMPTY = 2
@@ -52,7 +52,6 @@ class LivenessLock(LockFile):
             if key[:2] == self._key[:2] and not is_held(directory, key[2]):
                 _acquired.discard(key)
         try:
-            # Another process may remove the file before it is locked. This process's liveness is then unknown.
             file_id = self.acquire(_path(directory, name), NO_FOLLOW)
         except OSError as error:
             self.close()

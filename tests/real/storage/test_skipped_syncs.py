@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import logging
 import shutil
 import subprocess
 import sys
@@ -14,11 +15,13 @@ import coord
 from coord._backends import gate_deadline
 from coord._backends.host import attach_address
 from coord._backends.member import take_commands_at
-from coord._consensus.storage import disk
+from coord._consensus.storage import disk, liveness
 from coord._consensus.storage.directory import is_locked
 from coord._consensus.storage.files import OsFiles
 from coord._consensus.storage.unsynced import MARKER
-from coord._platform import containers
+from coord._features import unserved
+from coord._features.calls.caller import caller_of
+from coord._platform import containers, lock_files, logs
 from coord._platform.clock import clock
 from coord.transports.address import parse_bind
 from support.waiting import MAX_WAIT, until
@@ -73,19 +76,61 @@ def test_only_a_local_member_skips_syncs(tmp_path, tmp_path_factory, mounts, mon
     until(lambda: not (data / MARKER).exists())
 
 
-@pytest.mark.parametrize("kind", ["worker", "client"])
-def test_syncs_are_skipped_only_for_workers_of_the_directory(tmp_path, kind):
+def sweep_before_next_lock(monkeypatch, data):
+    """Sweep as a starting member does, just after a worker has created its file."""
+    lock = lock_files.lock
+
+    def sweep_and_lock(descriptor):
+        monkeypatch.setattr(lock_files, "lock", lock)
+        liveness.sweep(str(data))
+        lock(descriptor)
+
+    monkeypatch.setattr(lock_files, "lock", sweep_and_lock)
+
+
+@pytest.mark.parametrize("kind", ["worker", "worker during a sweep", "client"])
+def test_syncs_are_skipped_only_for_workers_of_the_directory(tmp_path, monkeypatch, caplog, kind):
     """A client may have come through a forwarded socket, and would then survive the loss of its grant."""
     data = tmp_path / "data"
     settings = {"options": coord.Options(default_timeout=MAX_WAIT), "timeout": MAX_WAIT}
+    caplog.set_level(logging.INFO, "coord")
     with coord.open(data_dir=data, mode="thread", registry=None, **settings):
-        if kind == "worker":
+        if kind == "worker during a sweep":
+            sweep_before_next_lock(monkeypatch, data)
+        if kind != "client":
             other = coord.open(data_dir=data, mode="thread", registry=None, process="other", **settings)
         else:
             other = coord.connect(attach_address(str(data)), **settings)
         with other:
             take_locks(other)
-            assert (data / MARKER).exists() == (kind == "worker")
+            assert (data / MARKER).exists() == (kind != "client")
+    logs.flush(MAX_WAIT)
+    assert ("does not share data_dir" in caplog.text) == (kind == "client")
+
+
+def test_syncs_are_still_skipped_after_an_unused_handle_has_checked_its_work(tmp_path, monkeypatch):
+    monkeypatch.setattr(unserved, "_TIMEOUT_SECONDS", MAX_WAIT)
+    data = tmp_path / "data"
+    settings = {"data_dir": data, "mode": "thread", "registry": None, "timeout": MAX_WAIT}
+    with coord.open(options=coord.Options(default_timeout=MAX_WAIT), **settings) as worker:
+        files = set(data.glob("alive-*"))
+        unused = coord.open(lazy=True, **settings)
+        assert caller_of(unused).serving.ask_group() == []
+        assert set(data.glob("alive-*")) == files
+        take_locks(worker)
+        assert (data / MARKER).exists()
+
+
+def test_an_unused_handle_adds_no_file_that_would_prevent_the_first_start(tmp_path, monkeypatch):
+    def start(client, timeout):
+        raise coord.Unavailable(f"found {list(data.iterdir())}")
+
+    data = tmp_path / "data"
+    data.mkdir()
+    unused = coord.open(data_dir=data, lazy=True, registry=None)
+    monkeypatch.setattr(coord.Client, "start", start)
+    with pytest.raises(coord.Unavailable, match=r"found \[\]"):
+        caller_of(unused).serving.ask_group()
 
 
 def test_the_wait_after_a_reboot_also_passes_between_short_scripts(tmp_path, monkeypatch):

@@ -30,13 +30,22 @@ def connect(
     keys: Keys | None = None,
     registry: Registry | None = None,
     metrics: int | str | None = None,
+    serve: bool | None = None,
 ) -> Client:
     """Connect to a group and return the started `Client`.
 
     Takes the same arguments as `Client`. See `Client.start` for `timeout` and the errors.
     """
     client = Client(
-        addresses, group=group, name=name, options=options, cache=cache, keys=keys, registry=registry, metrics=metrics
+        addresses,
+        group=group,
+        name=name,
+        options=options,
+        cache=cache,
+        keys=keys,
+        registry=registry,
+        metrics=metrics,
+        serve=serve,
     )
     return client.start(timeout)
 
@@ -65,6 +74,7 @@ class Client(Coordinator):
         home: Literal["any", "leader"] = "any",
         registry: Registry | None = None,
         metrics: int | str | None = None,
+        serve: bool | None = None,
     ) -> None:
         """Create a client without connecting it.
 
@@ -86,11 +96,13 @@ class Client(Coordinator):
         registry: a prometheus_client registry, such as `prometheus_client.REGISTRY`, for the metrics of this client's
             writes, locks, jobs and elections. The `node` label is set to `name`. None disables metrics.
         metrics: the port, or "address:port", on which to serve metrics and health checks. See `coord.metrics.http`.
+        serve: whether this process runs schedules, leader hooks and shard functions, as for `coord.open`.
 
         Raises ConfigurationError for an invalid argument.
         """
         name = plain(name)
         super().__init__(Caller("", plain(group), options_or_default(options), self.status))
+        self._caller.serving.set_argument(serve)
         new_client = partial(Client, addresses, group=group, options=options, keys=keys)
         self._caller.serving.ask_group = partial(ask_group, self._caller, new_client)
         store, url = store_of(addresses) or (None, "")

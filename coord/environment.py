@@ -70,6 +70,7 @@ def from_env(
     stop_on_sigterm: bool = False,
     mode: Literal["auto", "thread", "process"] = "auto",
     healthcheck: Callable[[], object] | None = None,
+    serve: bool | None = None,
 ) -> Client:
     """Return a handle on the deployment that the `COORD_*` environment variables describe. Starts nothing.
 
@@ -95,6 +96,8 @@ def from_env(
     healthcheck: a function that is called periodically on a dedicated thread of each connected process. The process
         renews its session only while the function returns a true value in time. Otherwise, it loses each lock within
         `session_ttl`, although it can still acquire new ones. This setting has no variable.
+    serve: False keeps this process from running background work, even after `start()`. True has the effect of
+        COORD_SERVE=1, even in commands and tests that import the handle. The variable takes precedence.
 
     Raises ConfigurationError for an invalid or contradictory setting. The message names the variable. Logs a warning
     for a setting that seems to leave this machine alone by accident, and for a variable that is set after this call.
@@ -131,8 +134,9 @@ def from_env(
         setting_warnings.log(setting_warnings.alone_by_accident(given))
         if endpoints and "data_dir" in settings.sources:
             setting_warnings.log(setting_warnings.overridden_endpoints(settings.sources["data_dir"]))
-    shutdown.exit_on_sigterm(stop_on_sigterm)
     caller, deployment = caller_of(here), _describe(settings, keys)
+    caller.serving.set_argument(serve)
+    shutdown.exit_on_sigterm(stop_on_sigterm)
     caller.serving.explicit = True
     if healthcheck is not None:
         caller.at_each_start(partial(watch_health, here.session, healthcheck=healthcheck))

@@ -51,6 +51,7 @@ class Node(Coordinator):
         on_majority_lost: Literal["wait", "recover"] = "wait",
         mode: Literal["thread", "process"] = "thread",
         stop_on_sigterm: bool = False,
+        serve: bool | None = None,
     ) -> None:
         """Validate the settings. Raises ConfigurationError, which names the invalid setting and suggests a value.
 
@@ -95,6 +96,7 @@ class Node(Coordinator):
             case with gevent. Requires `data_dir`.
         stop_on_sigterm: make SIGTERM exit the program like `sys.exit`, unless the program has its own handler.
             Intended for scripts.
+        serve: whether this process runs schedules, leader hooks and shard functions, as for `coord.open`.
         """
         if healthcheck is not None:
             check_sync(healthcheck, "healthcheck")
@@ -120,6 +122,7 @@ class Node(Coordinator):
             on_majority_lost=on_majority_lost,
         )
         super().__init__(Caller(name or ALONE, group, config.options, self.status))
+        self._caller.serving.set_argument(serve)
         if mode == "thread" and voters is None and (data_dir is None or not is_gevent_patched()):
             self._backend = MemberBackend(self, config, healthcheck)
         else:

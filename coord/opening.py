@@ -152,10 +152,8 @@ class Opened(Client):
         shutdown.exit_on_sigterm(stop_on_sigterm)
         if on_fork not in ("raise", "attach"):
             raise ConfigurationError(f'on_fork={on_fork!r}: expected "raise" or "attach"')
-        if serve is not None and not isinstance(serve, bool):
-            raise ConfigurationError(f"serve={serve!r}: expected True, False or None")
         Coordinator.__init__(self, Caller("", config.group, config.options, self.status))
-        self._caller.serving.argument = serve
+        self._caller.serving.set_argument(serve)
         self._backend = backend = SharedBackend(
             self, config, mode=mode, healthcheck=healthcheck, cache=cache, process=plain(process)
         )

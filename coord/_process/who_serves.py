@@ -11,6 +11,8 @@ from __future__ import annotations
 from enum import IntEnum, auto
 from typing import Literal, NamedTuple
 
+START_ADVICE = "call start() or wait(), or use a plugin from coord.contrib, which may wait for the first request"
+
 
 class Evidence(IntEnum):
     """Why a process should serve, from the weakest reason to the strongest."""
@@ -51,6 +53,8 @@ class Facts(NamedTuple):
     is_other_program: bool = False
     #: This is a child of `multiprocessing` that has inherited a running coordinator, and has not called `start`.
     has_only_inherited: bool = False
+    #: COORD_SERVE is set, so the `serve` argument has no effect.
+    has_variable: bool = False
 
 
 class Decision(NamedTuple):
@@ -60,37 +64,55 @@ class Decision(NamedTuple):
     #: Set if the process serves after all when no other process does. Earlier releases let every process serve, so a
     #: program may have declared its work only there.
     fallback: Kind | None = None
+    #: If the process does not serve, what would change that. It completes "If this process should run the work, ...".
+    advice: str = ""
 
 
 def decide(facts: Facts) -> Decision:
     """Return whether the process serves while its coordinator is running, and why."""
     role = facts.role
     if facts.suspension:
-        return Decision(False, facts.suspension)
+        return Decision(False, facts.suspension)  # temporary, so it is never reported
     if facts.evidence is Evidence.DEDICATED:
         return Decision(True, "it is a dedicated worker")
     if facts.setting is False:
-        return Decision(False, "it has COORD_SERVE=0 or serve=False")
+        return _switched_off(facts)
     if facts.evidence is Evidence.REQUESTS:
         return Decision(True, "it handles requests")
 
     if facts.is_explicit:
         if role and role.kind == "supervisor":
-            return Decision(False, role.reason)
+            return Decision(False, role.reason, advice="run it as the server or as `coord worker` instead")
         if facts.evidence is Evidence.STARTED:
             return Decision(True, "it has been started")
         if role and role.kind in ("master", "child"):  # they inherit COORD_SERVE, and load the plugin
-            return Decision(False, role.reason)
+            return Decision(False, role.reason, advice="call start() in it")
         if facts.setting:
-            return Decision(True, "it has COORD_SERVE=1")
+            return Decision(True, "it has COORD_SERVE=1 or serve=True")
         if facts.evidence is Evidence.LOADED and not role and not facts.is_other_program:
             return Decision(True, "it has loaded an application with a plugin")
-        return Decision(False, "start() has not been called, and no plugin has seen a server or a request")
+        reason = "start() has not been called, and no plugin has seen a server or a request"
+        return Decision(False, reason, advice=START_ADVICE)
 
     if facts.setting:
         return Decision(True, "it has COORD_SERVE=1 or serve=True")
+    advice = "set COORD_SERVE=1" if facts.has_variable else "pass serve=True"
     if facts.has_only_inherited:
-        return Decision(False, "it is a multiprocessing child that has not called start()", "child")
+        return Decision(False, "it is a multiprocessing child that has not called start()", "child", advice)
     if role:
-        return Decision(False, role.reason, role.kind if role.kind in ("master", "child") else None)
+        return Decision(False, role.reason, role.kind if role.kind in ("master", "child") else None, advice)
     return Decision(True, "it may be a long-lived worker")
+
+
+def _switched_off(facts: Facts) -> Decision:
+    """Return the decision for COORD_SERVE=0 or serve=False. Its advice includes any other step that is needed."""
+    if facts.has_variable:
+        reason = "it has COORD_SERVE=0"
+        advice = "set COORD_SERVE=1 for it"
+    else:
+        reason = "its coordinator was created with serve=False"
+        advice = "remove that argument"
+    # serve=True would also apply to the commands and tests that import the same module.
+    if not (then := decide(facts._replace(setting=True if facts.has_variable else None))).serves:
+        advice = f"{advice}, and {then.advice}"
+    return Decision(False, reason, advice=advice)

@@ -45,6 +45,7 @@ def Node(
     on_majority_lost: Literal["wait", "recover"] = "wait",
     mode: Literal["thread", "process"] = "thread",
     stop_on_sigterm: bool = False,
+    serve: bool | None = None,
 ) -> Coordinator:
     """Create a group member, like `coord.Node`. Start it with `async with` or `start`.
 
@@ -71,6 +72,7 @@ def Node(
         on_majority_lost=on_majority_lost,
         mode=mode,
         stop_on_sigterm=stop_on_sigterm,
+        serve=serve,
     )
     coordinator: Coordinator = Coordinator(node)
     return coordinator
@@ -88,6 +90,7 @@ def connect(
     home: Literal["any", "leader"] = "any",
     registry: Registry | None = None,
     metrics: int | str | None = None,
+    serve: bool | None = None,
 ) -> Coordinator:
     """Create a client of a group, like `coord.Client`. Start it with `async with`.
 
@@ -103,6 +106,7 @@ def connect(
         home=home,
         registry=registry,
         metrics=metrics,
+        serve=serve,
     )
     return Coordinator(client, timeout=timeout)
 
@@ -197,6 +201,7 @@ def from_env(
     stop_on_sigterm: bool = False,
     mode: Literal["auto", "thread", "process"] = "auto",
     healthcheck: Callable[[], object] | None = None,
+    serve: bool | None = None,
 ) -> Coordinator:
     """Return a handle on the deployment that the `COORD_*` variables describe. See `coord.from_env`.
 
@@ -223,6 +228,7 @@ def from_env(
         stop_on_sigterm=stop_on_sigterm,
         mode=mode,
         healthcheck=_on_event_loop(healthcheck, lambda: coordinator),
+        serve=serve,
     )
     coordinator: Coordinator = Coordinator(client)
     return coordinator

@@ -21,7 +21,7 @@ from coord._platform import forks, variables
 from coord._platform.clock import clock
 from coord._platform.logs import Log
 from coord._process import delayed, frameworks, gunicorn, uwsgi
-from coord._process.who_serves import Decision, Evidence, Facts, decide
+from coord._process.who_serves import START_ADVICE, Decision, Evidence, Facts, decide
 from coord._records.work import Work, description_of
 from coord.errors import ConfigurationError, CoordError
 
@@ -36,9 +36,8 @@ _STARTUP_SECONDS = 600.0
 #: Seconds between two checks while all work has a server, and while some has none.
 _CHECK_SECONDS, _WAKE_SECONDS = 5.0, 1.0
 _UNSERVED = (
-    "%s serves %s. %s declares this work but does not run it, because %s. If this process should run it, call start() "
-    "or wait(), or use a plugin from coord.contrib, which may wait for the first request. Otherwise, check that the "
-    "server or `coord worker` is running, and check its log."
+    "%s serves %s. %s declares this work but does not run it, because %s. If this process should run it, %s. "
+    "Otherwise, check that the server or `coord worker` is running, and check its log."
 )
 
 
@@ -67,8 +66,7 @@ class Serving:
     def __init__(self) -> None:
         """Raises ConfigurationError if COORD_SERVE is invalid."""
         variables.serve_setting()
-        #: The `serve` argument of `coord.open`.
-        self.argument: bool | None = None
+        self._argument: bool | None = None
         #: Serve only after `request`, or if COORD_SERVE is set. This is the rule of `coord.from_env`.
         self.explicit = False
         #: The arguments of `request`, each with the process that has passed it.
@@ -86,6 +84,12 @@ class Serving:
         self.has_only_inherited = False
         frameworks.flask_command()  # other threads cannot find it
         self.reset()
+
+    def set_argument(self, serve: bool | None) -> None:
+        """Record the `serve` argument of the entry point. Raises ConfigurationError if it is invalid."""
+        if serve is not None and not isinstance(serve, bool):
+            raise ConfigurationError(f"serve={serve!r}: expected True, False or None")
+        self._argument = serve
 
     def reset(self) -> None:
         """Drop the state of the previous run of the coordinator."""
@@ -126,7 +130,7 @@ class Serving:
     def wanted(self) -> bool | None:
         """The setting of COORD_SERVE, or else of the `serve` argument."""
         try:
-            return variables.serve_setting(self.argument)
+            return variables.serve_setting(self._argument)
         except ConfigurationError:  # it was changed after the constructor, and this may be the loop's thread
             return None
 
@@ -198,7 +202,7 @@ class Serving:
                 work = self.ask_group()
                 subject = "No process"
         if work and self.evidence is Evidence.NONE and self._loop is None:
-            _log.warning(_UNSERVED, subject, ", ".join(work), name, "its coordinator has not started")
+            _log.warning(_UNSERVED, subject, ", ".join(work), name, "its coordinator has not started", START_ADVICE)
 
     def suspend(self, reason: str) -> None:
         """Start no work until this is called with an empty `reason`. Safe in a signal handler."""
@@ -221,6 +225,7 @@ class Serving:
             suspension=self._suspended,
             evidence=self.evidence,
             setting=self.wanted,
+            has_variable=variables.text("serve") is not None,
             is_explicit=self.explicit,
             role=frameworks.role(),
             is_other_program=self.explicit and frameworks.is_other_program(),
@@ -307,16 +312,17 @@ class Serving:
         if exemption.fallback and now >= self._unserved_since + delay:
             _log.warning(
                 "No process serves %s, so %s now runs its background work, although %s. Declare the work in a "
-                "long-lived worker and call start() there, or pass serve=True if this process should run it. Forked "
+                "long-lived worker and call start() there, or %s if this process should run it. Forked "
                 "workers inherit the work only with on_fork='attach'.",
                 *arguments,
+                exemption.advice,
             )
             self._waived = exemption
             self._apply(loop)
         elif now >= self._unserved_since + UNSERVED_SECONDS:
             self._check_at = now + _CHECK_SECONDS
             if unserved != self.unserved:
-                _log.warning(_UNSERVED, "No process", *arguments)
+                _log.warning(_UNSERVED, "No process", *arguments, exemption.advice)
             self._set_unserved(loop, unserved)
 
     def _retract(self) -> None:

@@ -26,7 +26,17 @@ CONDITIONS = {
 }
 ROLES = [None, *(Role(kind, f"it is a {kind}") for kind in get_args(Kind))]
 FLAG = (False, True)
-EVERY_CASE = [Facts(*values) for values in product(("", "it stops"), Evidence, (None, *FLAG), FLAG, ROLES, FLAG, FLAG)]
+EVERY_CASE = [
+    Facts(*values) for values in product(("", "it stops"), Evidence, (None, *FLAG), FLAG, ROLES, FLAG, FLAG, FLAG)
+]
+#: The effect of each step that the advice may contain.
+STEPS = {
+    "set COORD_SERVE=1": lambda facts: facts._replace(setting=True, has_variable=True),
+    "remove that argument": lambda facts: facts if facts.has_variable else facts._replace(setting=None),
+    "pass serve=True": lambda facts: facts if facts.has_variable else facts._replace(setting=True),
+    "call start()": lambda facts: facts._replace(evidence=max(facts.evidence, Evidence.STARTED)),
+    "as `coord worker`": lambda facts: facts._replace(evidence=Evidence.DEDICATED),
+}
 
 
 def applies(row, facts):
@@ -54,4 +64,18 @@ def test_only_masters_and_children_of_the_older_entry_points_have_a_fallback():
 def test_the_reason_is_that_of_the_deciding_fact():
     assert decide(Facts(role=ROLES[1])).reason == "it is a master"
     assert decide(Facts(role=ROLES[1], suspension="it stops")).reason == "it stops"
-    assert "COORD_SERVE=0" in decide(Facts(role=ROLES[1], setting=False)).reason
+    assert "COORD_SERVE=0" in decide(Facts(role=ROLES[1], setting=False, has_variable=True)).reason
+    assert "serve=False" in decide(Facts(role=ROLES[1], setting=False)).reason
+
+
+def test_each_step_of_the_advice_has_an_effect_and_the_process_then_serves():
+    for facts in EVERY_CASE:
+        decision = decide(facts)
+        if decision.serves or facts.suspension:
+            continue
+        changed = facts
+        for words, follow in STEPS.items():
+            if words in decision.advice:
+                assert not decide(changed).serves and follow(changed) != changed, (facts, words)
+                changed = follow(changed)
+        assert decide(changed).serves, (facts, decision)

@@ -119,6 +119,7 @@ def test_an_error_in_a_jobs_module_is_raised(project):
         ("del BASE_DIR", "Pass data_dir= or set COORD_DATA_DIR"),
         ("COORD = 'data'", "settings.COORD is a str"),
         ("COORD = {'DATA_DIR': 'data'}", "settings.COORD has the unknown key 'DATA_DIR'. Use data_dir,"),
+        ("COORD = {'serve': 'no'}", "serve='no': expected True, False or None"),
         ("INSTALLED_APPS.remove('coord.contrib.django')", "Add 'coord.contrib.django' to INSTALLED_APPS"),
     ],
 )

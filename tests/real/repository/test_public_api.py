@@ -87,7 +87,7 @@ def test_the_config_map_is_a_mutable_mapping() -> None:
         (
             coord.connect,
             "(addresses, *, group='coord', name=None, options=None, cache=(), timeout=30.0, keys=None, "
-            "registry=None, metrics=None)",
+            "registry=None, metrics=None, serve=None)",
         ),
     ],
     ids=lambda value: getattr(value, "__qualname__", None),

@@ -69,6 +69,24 @@ def test_the_variable_overrides_start(here, monkeypatch, caplog):
     ran = declare(here.start())
     until(lambda: UNSERVED in caplog.text)
     assert not ran
+    assert "because it has COORD_SERVE=0. If this process should run it, set COORD_SERVE=1 for it. " in caplog.text
+    monkeypatch.setenv("COORD_SERVE", "1")
+    until(lambda: len(ran) == 3)
+
+
+def test_the_argument_overrides_start(directory, monkeypatch, caplog):
+    monkeypatch.setattr(serving, "UNSERVED_SECONDS", 0.3)
+    with coord.from_env(data_dir=directory, registry=None, serve=False) as script:
+        ran = declare(script)
+        until(lambda: UNSERVED in caplog.text)
+        assert "with serve=False. If this process should run it, remove that argument. " in caplog.text
+        worker = coord.from_env(data_dir=directory, registry=None, serve=True)
+        try:
+            served = declare(worker)
+            until(lambda: len(served) == 3, "the work runs without a call of start()")
+        finally:
+            worker.stop()
+    assert not ran
 
 
 @pytest.mark.parametrize("kind", ["fork", "pool"])

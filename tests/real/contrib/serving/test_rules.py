@@ -11,6 +11,7 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 import coord
+import coord.aio
 from coord._features.calls.caller import caller_of
 from coord._process import frameworks, gunicorn
 from coord._process.coordinators import serving
@@ -38,6 +39,34 @@ def test_the_variable_overrides_the_argument(directory, monkeypatch, argument, v
                 assert not serves
         except coord.LockTimeout:
             assert serves
+
+
+ENTRY_POINTS = {
+    "from_env": lambda path, serve: coord.from_env(data_dir=path, serve=serve),
+    "from_env as a client": lambda path, serve: coord.from_env(endpoints=f"ipc://{path}/member", serve=serve),
+    "open": lambda path, serve: coord.open(data_dir=path, lazy=True, serve=serve),
+    "connect": lambda path, serve: coord.connect(f"ipc://{path}/member", serve=serve),
+    "Client": lambda path, serve: coord.Client(f"ipc://{path}/member", serve=serve),
+    "Node": lambda path, serve: coord.Node(serve=serve),
+    "aio.from_env": lambda path, serve: coord.aio.from_env(data_dir=path, serve=serve),
+    "aio.open": lambda path, serve: coord.aio.open(data_dir=path, serve=serve),
+    "aio.connect": lambda path, serve: coord.aio.connect(f"ipc://{path}/member", serve=serve),
+    "aio.Node": lambda path, serve: coord.aio.Node(serve=serve),
+}
+
+
+@pytest.mark.parametrize("name", ENTRY_POINTS)
+def test_every_entry_point_takes_the_argument(directory, monkeypatch, name):
+    monkeypatch.setattr(coord.Client, "start", lambda client, timeout: client)
+    make = ENTRY_POINTS[name]
+    with pytest.raises(coord.ConfigurationError, match="serve='no'"):
+        make(directory, "no")
+    for serve, variable in ((True, "0"), (False, "1")):
+        monkeypatch.delenv("COORD_SERVE", raising=False)
+        here = make(directory, serve)
+        assert caller_of(here).serving.decision().serves == serve
+        monkeypatch.setenv("COORD_SERVE", variable)
+        assert caller_of(here).serving.decision().serves != serve
 
 
 def test_invalid_settings_are_rejected(directory, monkeypatch):

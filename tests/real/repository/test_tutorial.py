@@ -58,6 +58,10 @@ class Terminal:
     def invoices(self) -> list[int]:
         return [int(number) for number in re.findall(r"wrote invoice (\d+)\n", self.output())]
 
+    def describe(self) -> str:
+        """Return the exit code and the end of the output."""
+        return f"exit code: {self.shell.poll()}\n{self.output()[-2000:]}"
+
     def close(self) -> None:
         if self.shell.poll() is None:
             with suppress(ProcessLookupError):
@@ -121,7 +125,12 @@ def await_leader(workers: list[Terminal]) -> Terminal:
 
 def await_invoices(workers: list[Terminal]) -> None:
     before = {worker: worker.invoices() for worker in workers}
-    until(lambda: all(worker.invoices() != before[worker] for worker in workers), "each worker writes an invoice")
+    try:
+        until(lambda: all(worker.invoices() != before[worker] for worker in workers), "each worker writes an invoice")
+    except AssertionError as error:
+        # CI's summary has only the message of a failure, and not the captured output.
+        stalled = [worker.describe() for worker in workers if worker.invoices() == before[worker]]
+        raise AssertionError("\n".join([str(error), *stalled])) from None
 
 
 def check_invoices_are_unique(workers: list[Terminal]) -> None:

@@ -31,7 +31,9 @@ _RESTORE = (
 _EMPTY = "Stop the application on the host of {name}, and move its data directory away."
 _JOIN = "COORD_JOIN=1 (join=True for coord.open and coord.Node)"
 _REPLACE = {
-    Deployment.SINGLE: f"No other member has the data. {_RESTORE} Without a backup, it starts with no data.",
+    Deployment.SINGLE: (
+        f"No other member has the data. {_RESTORE} If you have no backup, omit the restore to start with no data."
+    ),
     Deployment.PAIR: (
         "A group of two cannot replace a member. Stop the application on both hosts. On the intact host, run "
         "`coord recover --force-new-cluster -d DIR`, start the application, and run `coord member add {name} ADDRESS`. "

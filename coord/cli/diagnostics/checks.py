@@ -322,7 +322,7 @@ def check_file_system(setup: MemberSetup, mounts: Sequence[str] | None = None) -
             "file system",
             ERROR,
             f"{found}, an in-memory file system",
-            "A reboot erases the member's votes, so the group will reject the member afterwards.",
+            "A reboot erases the member's data. A single member then loses everything, and a larger group rejects it.",
             "Put --data-dir on a disk.",
         )
     if _REMOTE.match(kind):

@@ -21,7 +21,8 @@ from coord._backends.dns_seeds import parse_dns
 from coord._backends.member_config import MemberConfig, split_seeds
 from coord._backends.settings import Settings
 from coord._backends.store_backend import Role
-from coord._consensus.storage.directory import is_locked
+from coord._consensus.storage.directory import DamagedIdentity, is_locked, read_identity
+from coord._consensus.storage.files import OsFiles
 from coord._features.calls.caller import caller_of
 from coord._features.calls.remote_view import RemoteView
 from coord._platform.clock import clock, raw_clock
@@ -107,7 +108,17 @@ def _findings(args: argparse.Namespace) -> Iterator[Finding | None]:
         # A member's machine may have COORD_ENDPOINTS for its clients, even before the member first starts.
         if group.store or args.endpoints or not given.data_dir:
             return _client_findings(group.settings(), given.options)
-    return _member_findings(settings_of(args, os.environ), args.seconds)
+    return _member_findings(_member_settings(args), args.seconds)
+
+
+def _member_settings(args: argparse.Namespace) -> Settings:
+    """Return the settings to check. If none names the member or its group, the application may do so in its code."""
+    settings = settings_of(args, os.environ)
+    if settings.name is None and args.group is None and "group" not in settings.sources:
+        with suppress(DamagedIdentity, OSError, CoordError):  # the check of the directory reports these errors
+            if identity := read_identity(OsFiles(), settings.data_dir):
+                return replace(settings, group=identity.group)
+    return settings
 
 
 def _client_findings(settings: Settings, options: Options) -> Iterator[Finding]:

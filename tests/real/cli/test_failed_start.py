@@ -118,6 +118,15 @@ def test_both_commands_print_the_error(path, workdir):
     assert found["data"]["mark"] == ERROR and "is damaged" in found["data"]["found"]
 
 
+def test_doctor_verifies_a_group_that_only_the_application_names(workdir):
+    with node(workdir / "d", group="orders"):
+        pass
+    found = findings(workdir / "d")
+    assert found["directory"]["mark"] == found["data"]["mark"] == PASSED
+    done = run("doctor", "--seconds", "0.01", "-d", str(workdir / "d"), "--group", "coord")
+    assert done.returncode == 1 and "not 'node' of 'coord'" in done.stdout
+
+
 def test_a_failed_takeover_is_recorded(path, monkeypatch):
     first = coord.open(data_dir=path, **SETTINGS)
     with first, coord.open(data_dir=path, **SETTINGS) as second:

@@ -6,7 +6,7 @@ import os
 from collections.abc import Callable
 from contextlib import ExitStack
 
-from coord._consensus.storage.directory import IDENTITY
+from coord._consensus.storage.directory import IDENTITY, is_locked
 from coord._consensus.storage.liveness import COMMAND, LivenessLock
 from coord._consensus.wire.version import NEWEST
 from coord._features.calls.caller import Caller, caller_of
@@ -26,9 +26,9 @@ def ask_group(caller: Caller, new_client: Callable[[], Coordinator], data_dir: s
     """
     client = new_client()
     with ExitStack() as stack:
-        # A member syncs all lock commands once a client without a liveness lock has attached. However, such a file
-        # would prevent the first start in a directory that has no identity yet.
-        if data_dir is not None and os.path.exists(os.path.join(data_dir, IDENTITY)):
+        # A member syncs all lock commands once a client without a liveness lock has attached. However, before the
+        # member runs, such a file would prevent the first start, or make a moved directory look like a restored copy.
+        if data_dir is not None and os.path.exists(os.path.join(data_dir, IDENTITY)) and is_locked(data_dir):
             instance = caller_of(client).owner.rpartition("~")[2]
             for name in (COMMAND + instance, instance):  # like a command, this client will not take over the member
                 stack.callback(LivenessLock(data_dir, name, NEWEST).release)

@@ -121,15 +121,22 @@ def test_syncs_are_still_skipped_after_an_unused_handle_has_checked_its_work(tmp
         assert (data / MARKER).exists()
 
 
-def test_an_unused_handle_adds_no_file_that_would_prevent_the_first_start(tmp_path, monkeypatch):
+@pytest.mark.parametrize("has_data", [False, True])
+def test_an_unused_handle_adds_no_file_before_the_member_starts(tmp_path, monkeypatch, has_data):
+    """Such a file would prevent the first start, or make a moved directory look like a restored copy."""
+
     def start(client, timeout):
-        raise coord.Unavailable(f"found {list(data.iterdir())}")
+        raise coord.Unavailable(f"found {set(data.iterdir()) - files}")
 
     data = tmp_path / "data"
     data.mkdir()
+    if has_data:
+        coord.Node(data_dir=data, registry=None).start(MAX_WAIT).stop(MAX_WAIT)
+        until(lambda: not is_locked(str(data)))
+    files = set(data.iterdir())
     unused = coord.open(data_dir=data, lazy=True, registry=None)
     monkeypatch.setattr(coord.Client, "start", start)
-    with pytest.raises(coord.Unavailable, match=r"found \[\]"):
+    with pytest.raises(coord.Unavailable, match=r"found set\(\)"):
         caller_of(unused).serving.ask_group()
 
 

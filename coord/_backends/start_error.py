@@ -19,7 +19,7 @@ from coord._consensus.storage.directory import IDENTITY, DamagedIdentity, is_loc
 from coord._consensus.storage.files import OsFiles
 from coord._consensus.storage.recovery import is_segment_name
 from coord._platform.files import NO_FOLLOW, open_stream, remove
-from coord._platform.interrupts import ignoring, reraise_interrupt
+from coord._platform.interrupts import ignoring, interrupt_in
 from coord._platform.ownership import keep_owner
 from coord._platform.passwords import without_passwords
 from coord.errors import ClosedError, IdentityError
@@ -85,9 +85,8 @@ def read_start_error(directory: str) -> StartError | None:
 
 def _is_failure(error: BaseException) -> bool:
     """Return False if the start was interrupted or stopped, or if another process had the directory's lock."""
-    if not isinstance(error, Exception) or isinstance(error, ClosedError):
+    if not isinstance(error, Exception) or isinstance(error, ClosedError) or interrupt_in(error) is not None:
         return False
-    reraise_interrupt(error)
     return not (isinstance(error, IdentityError) and isinstance(error.__cause__, BlockingIOError))
 
 

@@ -33,6 +33,8 @@ from coord.errors import ConfigurationError, CoordError, StorageError
 
 #: Marks a directory that is being created. No member starts there, because the identity is written last.
 MARKER = "unfinished"
+#: The remedy for a command that needs intact data as its input. It does not repair the member.
+USE_OTHER_DATA = "Use another member's data directory or a backup."
 _READ_BYTES = 1 << 20
 
 
@@ -189,8 +191,7 @@ class StoppedDirectory:
         recovered = self._storage.recover()
         if recovered.damage:
             raise StorageError(
-                f"The data in {directory.path!r} is damaged: {recovered.damage}. Nothing was changed. Use another "
-                "member's data directory or a backup."
+                f"The data in {directory.path!r} is damaged: {recovered.damage}. Nothing was changed. {USE_OTHER_DATA}"
             )
         self.identity = directory.identity
         self.path = directory.path

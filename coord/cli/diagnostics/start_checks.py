@@ -11,7 +11,7 @@ from coord._consensus.advice import Deployment, how_to_replace_data
 from coord._consensus.storage import acceptor, snapshots
 from coord._consensus.storage.directory import IDENTITY, read_identity, refuse_foreign
 from coord._consensus.storage.files import OsFiles
-from coord._consensus.storage.offline import read_stopped
+from coord._consensus.storage.offline import USE_OTHER_DATA, read_stopped
 from coord._consensus.storage.recovery import SEGMENT_PREFIX
 from coord._consensus.storage.retirement import is_retired
 from coord.cli.diagnostics.checks import ERROR, PASSED, WARNING, Finding, MemberSetup
@@ -76,7 +76,8 @@ def _verify(path: str) -> Finding | None:
     except (OSError, ValueError) as error:
         cause = error.__cause__ or error
         if isinstance(cause, CoordError):
-            return Finding("data", ERROR, str(error).removesuffix(remedy).rstrip(), _WHY, remedy)
+            found = str(error).removesuffix(remedy).removesuffix(USE_OTHER_DATA).rstrip()
+            return Finding("data", ERROR, found, _WHY, remedy)
         fix = "Check the disk and the permissions, and run this command again."
         return Finding("data", ERROR, f"the data in {path} could not be read: {cause}", "The data may be intact.", fix)
 

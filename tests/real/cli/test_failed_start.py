@@ -116,6 +116,7 @@ def test_both_commands_print_the_error(path, workdir):
     found = findings(path)
     assert text in found["last start"]["found"]
     assert found["data"]["mark"] == ERROR and "is damaged" in found["data"]["found"]
+    assert "another member" not in found["data"]["found"]
 
 
 def test_doctor_verifies_a_group_that_only_the_application_names(workdir):

@@ -179,16 +179,16 @@ class Campaign:
         term.leadership.stopping.set()  # immediately, so that `Election.run` does not reuse the term
         term.loop.post(partial(self.run_locked, self._end_interrupted, term))
 
+    def is_answered(self) -> bool:
+        """Return whether the group has granted or queued the request, or no request is about to be sent."""
+        if (term := self.term) is None:
+            return not self.is_active
+        return term.state is not State.CAMPAIGNING or request_of(term.leadership).state == WAITING
+
     def await_answer(self, loop: Loop, seconds: float) -> None:
-        """Wait until the group has granted or queued the request, unless no request is about to be sent."""
-
-        def is_answered() -> bool:
-            if (term := self.term) is None:
-                return not self.is_active
-            return term.state is not State.CAMPAIGNING or request_of(term.leadership).state == WAITING
-
+        """Wait until `is_answered`, for at most `seconds`."""
         with suppress(Unavailable):
-            loop.when(lambda: is_answered() or None, loop.clock() + seconds)
+            loop.when(lambda: self.is_answered() or None, loop.clock() + seconds)
 
     def enter_body(self, loop: Loop, body: Scope, seconds: float) -> Term | None:
         """Wait for a term, and make the body of `run` or `lead` one of its tasks.

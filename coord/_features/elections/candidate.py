@@ -251,7 +251,8 @@ class Candidate(Owner):
         self._mark_used()
         self.campaign.set_wanted(True)
         with _registering.lock:
-            candidates = ELECTIONS.get(self._caller).setdefault(self.name, [])
+            # A new entry is never empty, because `candidates_for` would take that for a resignation.
+            candidates = ELECTIONS.get(self._caller).setdefault(self.name, [self])
             if self not in candidates:
                 candidates.append(self)
         # After the registration, so that a concurrent stop either closes this candidate or is noticed here.
@@ -440,10 +441,9 @@ class Candidate(Owner):
 
 
 def candidates_for(caller: Caller, name: str) -> list[Candidate] | None:
-    """Return a copy of the entry in `ELECTIONS`, or None if there is no entry."""
-    with _registering.lock:
-        candidates = ELECTIONS.get(caller).get(name)
-        return None if candidates is None else candidates[:]
+    """Return a copy of the entry in `ELECTIONS`, or None if there is no entry. Never blocks."""
+    candidates = ELECTIONS.get(caller).get(name)
+    return None if candidates is None else candidates[:]
 
 
 def leadership_of(candidates: list[Candidate]) -> Leadership | None:

@@ -23,12 +23,17 @@ def without_collections():
 
 
 @without_collections()
-def events(work: Callable[[], object]) -> int:
-    """Return the number of trace events (lines, calls and returns) while `work` runs."""
+def events(work: Callable[[], object], modules: tuple[str, ...] = ()) -> int:
+    """Return the number of trace events (lines, calls and returns) while `work` runs.
+
+    modules: count only in the modules whose names start with one of these.
+    """
     count = 0
 
     def trace(frame: FrameType, event: str, argument: Any) -> Any:
         nonlocal count
+        if modules and not frame.f_globals.get("__name__", "").startswith(modules):
+            return None
         count += 1
         return trace
 

@@ -6,8 +6,12 @@ does (see `coord._platform.scopes`). No mutex guards the registry, because final
 
 from __future__ import annotations
 
+import itertools
 import os
+import sys
+import threading
 from dataclasses import dataclass, field
+from operator import attrgetter
 from types import FrameType
 from typing import Any
 from weakref import WeakValueDictionary
@@ -15,7 +19,7 @@ from weakref import WeakValueDictionary
 from coord._features.calls.caller import caller_of
 from coord._features.locks.hold_state import Phase, state_of
 from coord._features.usage import streams
-from coord._platform.scopes import Scope
+from coord._platform.scopes import RESUMABLE, Scope, stack_from
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -32,6 +36,11 @@ class LockBlock:
     pid: int = field(default_factory=os.getpid)
     #: Set if a generator has entered the block during an ASGI request.
     origin: streams.Origin | None = None
+    #: A newer block has a higher number.
+    number: int = field(default_factory=itertools.count().__next__)
+    #: The sets that contain the block while it is open. The last one decides whether it is open, because an interrupt
+    #: can end `remove` early.
+    sets: tuple[dict[LockBlock, None], ...] = ({},)
 
     def abandon(self) -> None:
         """Unregister the block, and release its hold in the background. Idempotent."""
@@ -43,6 +52,9 @@ class LockBlock:
 #: The open blocks in ordered sets, oldest first, by a hash of their lock. A set for each lock would have to be deleted
 #: when it is empty, and without a mutex that could lose a block that another thread is adding.
 _open: dict[int, dict[LockBlock, None]] = {}
+#: The same blocks by a hash of their lock and a place: the id of their thread, and of each of their movable frames.
+#: Blocks with such frames are also listed under the place None.
+_by_place: dict[int, dict[LockBlock, None]] = {}
 _BUCKETS = 4093
 #: The open blocks that belong to exit stacks, and how many of them were not released when they were last checked.
 _stacked: dict[LockBlock, None] = {}
@@ -57,40 +69,62 @@ def _bucket(lock: tuple[object, str]) -> dict[LockBlock, None]:
     return _open.setdefault(hash(lock) % _BUCKETS, {})
 
 
+def _place(lock: tuple[object, str], place: int | None) -> dict[LockBlock, None]:
+    return _by_place.setdefault(hash((lock, place)) % _BUCKETS, {})
+
+
 def add(block: LockBlock) -> None:
     """Register a block."""
     global _unreleased
-    if block.scope.may_be_dropped:
-        block.origin = streams.record_block()
-    if block.scope.exit_stack is not None:
+    scope = block.scope
+    sets: tuple[dict[LockBlock, None], ...] = _place(block.lock, id(scope.thread)), _bucket(block.lock)
+    if scope.movable_frames:
+        sets = *[_place(block.lock, place) for place in (None, *map(id, scope.movable_frames))], *sets
+        if scope.may_be_dropped:
+            block.origin = streams.record_block()
+    if scope.exit_stack is not None:
         # After `ExitStack.pop_all()` and `release()`, the `__exit__` of a block may never come.
         if len(_stacked) > _RELEASED_MAX + 2 * _unreleased:
             released = [old for old in _stacked.copy() if old.hold and state_of(old.hold).phase is Phase.RELEASED]
             _unreleased = len(_stacked) - len(released)
             for old in released[:-_RELEASED_MAX]:
                 remove(old)
-        _stacked[block] = None
-    _bucket(block.lock)[block] = None
+        sets = _stacked, *sets
+    block.sets = sets
+    for blocks in sets:
+        blocks[block] = None
 
 
 def remove(block: LockBlock) -> None:
     """Unregister a block. Idempotent."""
-    _bucket(block.lock).pop(block, None)
-    _stacked.pop(block, None)
+    for blocks in block.sets:
+        blocks.pop(block, None)
 
 
 def is_open(block: LockBlock | None) -> bool:
-    return block is not None and block in _bucket(block.lock)
+    return block is not None and block in block.sets[-1]
 
 
 def may_have_any(lock: tuple[object, str]) -> bool:
-    """Return False if a lock certainly has no open block. This is much cheaper than `of_lock`."""
+    """Return False if a lock certainly has no open block. This is much cheaper than `near_caller`."""
     return bool(_open.get(hash(lock) % _BUCKETS))
 
 
-def of_lock(lock: tuple[object, str]) -> list[LockBlock]:
-    """Return the open blocks of a lock across all handles, excluding blocks inherited from a parent process."""
-    return [block for block in _bucket(lock).copy() if block.lock == lock and block.pid == os.getpid()]
+def near_caller(lock: tuple[object, str]) -> list[LockBlock]:
+    """Return the open blocks of a lock that this thread has entered or that may be on its stack, oldest first.
+
+    The result covers all handles, and excludes blocks inherited from a parent process. The cost does not depend on the
+    blocks of other threads, of which a shared lock can have thousands.
+    """
+    if not may_have_any(lock):
+        return []
+    near = _place(lock, id(threading.current_thread())).copy()
+    if _place(lock, None):
+        for frame in stack_from(sys._getframe(1)):
+            if frame.f_code.co_flags & RESUMABLE:
+                near.update(_place(lock, id(frame)).copy())
+    found = [block for block in near if block.lock == lock and block.pid == os.getpid()]
+    return sorted(found, key=attrgetter("number"))
 
 
 def of_caller(caller: object) -> list[LockBlock]:
@@ -102,7 +136,7 @@ def of_caller(caller: object) -> list[LockBlock]:
 def of_caller_in_tasks(caller: object) -> list[Any]:
     """Return a coordinator's open `async with` blocks."""
     # Unlike `items`, `valuerefs` is safe while another thread adds a lock.
-    found = [block for siblings in in_tasks.valuerefs() for block in (siblings() or [])[:]]
+    found = [block for siblings in in_tasks.valuerefs() for block in (siblings() or {}).copy()]
     return [block for block in found if caller_of(block.hold) is caller]
 
 
@@ -112,7 +146,7 @@ def held_on_this_event_loop(lock: tuple[object, str]) -> list[Any]:
     These blocks cannot end while the caller is blocking that event loop.
     """
     found = in_tasks.get(lock)
-    return [block.hold for block in found[:] if block.is_on_this_event_loop()] if found else []
+    return [block.hold for block in found.on_this_event_loop()] if found else []
 
 
 def of_handle(handle: object, lock: tuple[object, str]) -> list[LockBlock]:

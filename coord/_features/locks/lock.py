@@ -394,8 +394,8 @@ class Lock:
             return True
 
     def _active_blocks(self) -> list[blocks.LockBlock]:
-        """Return the `with` blocks, across all handles, that are holding or waiting for this lock."""
-        found = blocks.of_lock(self._key)
+        """Return the `with` blocks that are holding or waiting for this lock, and may depend on the calling thread."""
+        found = blocks.near_caller(self._key)
         return [block for block in found if block.hold is None or not state_of(block.hold).has_ended]
 
     def _check_not_reentered(self) -> None:

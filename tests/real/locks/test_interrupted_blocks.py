@@ -109,7 +109,9 @@ def check_every_line(here, name, action, depth=None):
         caller.running_loop().call(lambda: None, MAX_WAIT)
         until(is_free, f"a free lock after {error}", interval=0.001)
         assert not caller.jobs.threads and not caller.jobs.executing, error
-        assert not blocks.of_lock((caller, name)) and not blocks.in_tasks.get((caller, name)), error
+        sets = *blocks._open.copy().values(), *blocks._by_place.copy().values()
+        assert not any(block.lock == (caller, name) for each in sets if each for block in each.copy()), error
+        assert not blocks.in_tasks.get((caller, name)), error
         gc.collect(0)
         action()
     assert sum(map(len, done.values())) > 50

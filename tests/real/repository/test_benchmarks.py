@@ -255,3 +255,12 @@ def test_schedule_sets_are_compared_with_ordinary_schedules() -> None:
     run = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=2 * LONG_WAIT)
     assert run.returncode == 0, run.stderr
     assert re.search(r"\| drain, until the last start \| - \| [\d.]+ s \| [\d.]+ s \|", run.stdout)
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="platform: the benchmark reads /proc")
+def test_the_startup_is_compared_with_an_empty_interpreter() -> None:
+    command = [sys.executable, "-m", "benchmarks.startup", "--rounds", "1"]
+    run = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=2 * LONG_WAIT)
+    assert run.returncode == 0, run.stderr
+    assert len(re.findall(r"\| -?\d+ ms \| \d+ MB \|", run.stdout)) == 3

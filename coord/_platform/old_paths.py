@@ -6,11 +6,14 @@ An old path imports the very module that has the new path, so classes keep their
 from __future__ import annotations
 
 import sys
+from collections.abc import Sequence
 from functools import partial
 from importlib import import_module
 from importlib.machinery import ModuleSpec
 from importlib.util import find_spec
 from types import ModuleType
+
+from coord._platform.assert_rewriting import spec_without_rewriting
 
 #: The subpackages of `coord.cli`, and their modules that were directly in it in 0.2.0 or are named in a manual.
 _CLI = {
@@ -113,9 +116,11 @@ def moved_module(name: str, package: str = "coord") -> ModuleType:
 
 
 class _OldPathImporter:
-    def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+    def find_spec(self, name: str, path: Sequence[str] | None = None, target: object = None) -> ModuleSpec | None:
         new = new_path(name)
-        if new is None or find_spec(new) is None:
+        if new is None:
+            return spec_without_rewriting(name, path)  # this finder is also ahead of pytest's
+        if find_spec(new) is None:
             return None
         return ModuleSpec(name, self)  # type: ignore[arg-type]  # importlib.abc.Loader is slow to import
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import configparser
+import json
 import os
 import re
 import subprocess
@@ -41,7 +42,7 @@ def run(directory: Path, *arguments: str, path: tuple[Path, ...] = ()) -> tuple[
             "PYTHONPATH": os.pathsep.join(map(str, (*path, HOME))),
             **variables,
         },
-        timeout=2 * LONG_WAIT,  # plugin discovery makes the first run rewrite the assertions of hundreds of modules
+        timeout=2 * LONG_WAIT,  # plugin discovery makes the first run rewrite the assertions of other plugins' packages
         check=False,
     )
     return done.returncode, done.stdout + done.stderr
@@ -110,6 +111,82 @@ def test_the_plugin_can_be_disabled(tmp_path: Path, installed: Path) -> None:
     write(tmp_path, "def test_it(coord_node):\n    pass\n")
     code, text = run(tmp_path, "-p", "no:coord", path=(installed,))
     assert (code, "fixture 'coord_node' not found" in text) == (1, True), text
+
+
+REWRITTEN = Path(__file__).with_name("programs") / "lists_rewritten.py"
+#: The modules that install the finder, and those that pytest must load as a plugin.
+MAY_BE_REWRITTEN = {
+    "coord",
+    "coord._platform",
+    "coord._platform.assert_rewriting",
+    "coord._platform.old_paths",
+    "coord.testing",
+    "coord.testing.autoload",
+    "coord.testing.plugin",
+}
+
+
+def check_rewriting(directory: Path, site: Path, *arguments: str) -> None:
+    write(directory, REWRITTEN.read_text(encoding="utf-8"))
+    write(directory, "def check(number):\n    assert number == 2\n", "coord_checks.py")
+    registers = 'import pytest\npytest.register_assert_rewrite("coord_checks", "coord.testing")\n'
+    write(directory, registers, "conftest.py")
+    code, text = run(directory, "-W", "error", *arguments, path=(site,))
+    assert code == 0, text
+    assert set(json.loads((directory / "rewritten.json").read_text(encoding="utf-8"))) <= MAY_BE_REWRITTEN
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        (),
+        ("-p", "no:coord", "-k", "not fixture"),
+        pytest.param(PLUGIN, marks=pytest.mark.slow),
+        pytest.param(("-n", "1"), marks=pytest.mark.slow),
+    ],
+    ids=["by itself", "disabled", "by -p", "xdist"],
+)
+def test_pytest_rewrites_the_users_modules_but_not_the_library(
+    tmp_path: Path, installed: Path, arguments: tuple[str, ...]
+) -> None:
+    check_rewriting(tmp_path, installed, *arguments)
+
+
+@pytest.mark.slow
+def test_an_editable_installation_is_not_rewritten(tmp_path: Path, installed: Path) -> None:
+    information = installed / "coord-0.dist-info"
+    write(information, "__editable__.coord-0.pth,,\n", "RECORD")
+    write(information, json.dumps({"url": HOME.as_uri(), "dir_info": {"editable": True}}), "direct_url.json")
+    check_rewriting(tmp_path, installed)
+
+
+def test_a_users_test_package_named_coord_is_rewritten(tmp_path: Path) -> None:
+    package = tmp_path / "tests" / "coord"
+    package.mkdir(parents=True)
+    write(package, "", "__init__.py")
+    write(package, "def test_it():\n    number = 1\n    assert number == 2, __name__\n")
+    code, text = run(tmp_path, *PLUGIN, "--import-mode=importlib")
+    assert (code, "AssertionError: coord.test_it" in text, "assert 1 == 2" in text) == (1, True, True), text
+
+
+OUTSIDE_PYTEST = """
+import sys
+
+class Recorder:
+    def find_spec(self, name, path=None, target=None):
+        seen.add(name)
+
+seen = set()
+sys.meta_path.insert(0, Recorder())
+import coord.testing.group
+assert "pytest" not in sys.modules
+assert {"coord.node", "coord.testing.group"} <= seen
+"""
+
+
+def test_other_import_hooks_see_the_library_outside_pytest() -> None:
+    """The child inherits pytest's environment variables, as a server that a user's test starts would."""
+    subprocess.run([sys.executable, "-c", OUTSIDE_PYTEST], cwd=HOME, timeout=LONG_WAIT, check=True)
 
 
 def test_the_unused_plugin_imports_almost_nothing(tmp_path: Path) -> None:

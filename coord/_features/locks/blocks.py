@@ -53,8 +53,9 @@ class LockBlock:
 #: when it is empty, and without a mutex that could lose a block that another thread is adding.
 _open: dict[int, dict[LockBlock, None]] = {}
 #: The same blocks by a hash of their lock and a place: the id of their thread, and of each of their movable frames.
-#: Blocks with such frames are also listed under the place None.
 _by_place: dict[int, dict[LockBlock, None]] = {}
+#: The blocks that have movable frames, by a hash of their lock. Only these require a search of the call stack.
+_movable: dict[int, dict[LockBlock, None]] = {}
 _BUCKETS = 4093
 #: The open blocks that belong to exit stacks, and how many of them were not released when they were last checked.
 _stacked: dict[LockBlock, None] = {}
@@ -69,7 +70,7 @@ def _bucket(lock: tuple[object, str]) -> dict[LockBlock, None]:
     return _open.setdefault(hash(lock) % _BUCKETS, {})
 
 
-def _place(lock: tuple[object, str], place: int | None) -> dict[LockBlock, None]:
+def _place(lock: tuple[object, str], place: int) -> dict[LockBlock, None]:
     return _by_place.setdefault(hash((lock, place)) % _BUCKETS, {})
 
 
@@ -79,7 +80,8 @@ def add(block: LockBlock) -> None:
     scope = block.scope
     sets: tuple[dict[LockBlock, None], ...] = _place(block.lock, id(scope.thread)), _bucket(block.lock)
     if scope.movable_frames:
-        sets = *[_place(block.lock, place) for place in (None, *map(id, scope.movable_frames))], *sets
+        movable = _movable.setdefault(hash(block.lock) % _BUCKETS, {})
+        sets = movable, *[_place(block.lock, id(frame)) for frame in scope.movable_frames], *sets
         if scope.may_be_dropped:
             block.origin = streams.record_block()
     if scope.exit_stack is not None:
@@ -119,7 +121,7 @@ def near_caller(lock: tuple[object, str]) -> list[LockBlock]:
     if not may_have_any(lock):
         return []
     near = _place(lock, id(threading.current_thread())).copy()
-    if _place(lock, None):
+    if _movable.get(hash(lock) % _BUCKETS):
         for frame in stack_from(sys._getframe(1)):
             if frame.f_code.co_flags & RESUMABLE:
                 near.update(_place(lock, id(frame)).copy())

@@ -8,6 +8,7 @@ import pytest
 
 import coord
 import coord.aio
+from coord._features.locks import blocks
 from support.waiting import MAX_WAIT
 from support.work import events
 
@@ -128,3 +129,13 @@ def test_a_block_beside_many_tasks(alone, lock_of, holder):
             loop.run_until_complete(asyncio.wait(tasks, timeout=MAX_WAIT))
     for few, many in zip(*costs, strict=True):
         assert many < few + TOLERANCE
+
+
+def test_a_plain_block_of_another_thread_causes_no_search_of_the_stack(alone, monkeypatch):
+    monkeypatch.setattr(blocks, "_BUCKETS", 1)  # all hashes collide
+    monkeypatch.setattr(blocks, "_open", {})
+    monkeypatch.setattr(blocks, "_by_place", {})
+    monkeypatch.setattr(blocks, "_movable", {})
+    monkeypatch.delattr(blocks, "stack_from")
+    with thread_inside(alone.lock("many", shared=True)):
+        use(alone.lock("many", shared=True))

@@ -120,11 +120,12 @@ def near_caller(lock: tuple[object, str]) -> list[LockBlock]:
     """
     if not may_have_any(lock):
         return []
-    near = _place(lock, id(threading.current_thread())).copy()
+    thread = threading.current_thread()
+    near = {block for block in _place(lock, id(thread)).copy() if block.scope.thread is thread}
     if _movable.get(hash(lock) % _BUCKETS):
         for frame in stack_from(sys._getframe(1)):
             if frame.f_code.co_flags & RESUMABLE:
-                near.update(_place(lock, id(frame)).copy())
+                near.update(block for block in _place(lock, id(frame)).copy() if frame in block.scope.movable_frames)
     found = [block for block in near if block.lock == lock and block.pid == os.getpid()]
     return sorted(found, key=attrgetter("number"))
 

@@ -8,6 +8,7 @@ import pytest
 
 import coord
 import coord.aio
+from coord._features.calls.caller import caller_of
 from coord._features.locks import blocks
 from support.waiting import MAX_WAIT
 from support.work import events
@@ -131,11 +132,23 @@ def test_a_block_beside_many_tasks(alone, lock_of, holder):
         assert many < few + TOLERANCE
 
 
-def test_a_plain_block_of_another_thread_causes_no_search_of_the_stack(alone, monkeypatch):
-    monkeypatch.setattr(blocks, "_BUCKETS", 1)  # all hashes collide
-    monkeypatch.setattr(blocks, "_open", {})
-    monkeypatch.setattr(blocks, "_by_place", {})
-    monkeypatch.setattr(blocks, "_movable", {})
+@pytest.fixture
+def colliding(monkeypatch):
+    """Make all hashes of the index collide."""
+    monkeypatch.setattr(blocks, "_BUCKETS", 1)
+    for index in "_open", "_by_place", "_movable":
+        monkeypatch.setattr(blocks, index, {})
+
+
+def test_a_plain_block_of_another_thread_causes_no_search_of_the_stack(alone, colliding, monkeypatch):
     monkeypatch.delattr(blocks, "stack_from")
     with thread_inside(alone.lock("many", shared=True)):
         use(alone.lock("many", shared=True))
+
+
+def test_a_hash_collision_does_not_bring_another_threads_generator_near(alone, colliding):
+    def near():
+        yield blocks.near_caller((caller_of(alone), "many"))
+
+    with thread_inside(contextmanager(in_generator)(alone.lock("many", shared=True))):
+        assert list(near()) == [[]]

@@ -24,7 +24,7 @@ from weakref import ref
 #: The scopes that were entered in this context, or in the context that it was copied from. The value is a linked list
 #: of (weak reference, rest) pairs, and the number of additions until its dead references are removed.
 _entered: ContextVar[tuple[Any, int]] = ContextVar("coord.scopes", default=(None, 0))
-RESUMABLE = CO_GENERATOR | CO_COROUTINE | CO_ASYNC_GENERATOR
+_RESUMABLE = CO_GENERATOR | CO_COROUTINE | CO_ASYNC_GENERATOR
 _DELEGATING = ("__enter__", "__exit__", "__aenter__", "__aexit__")
 
 
@@ -49,8 +49,7 @@ class Scope:
         self._instruction = frame.f_lasti
         #: The thread that entered the block.
         self.thread = threading.current_thread()
-        flags = frame.f_code.co_flags
-        in_generator = flags & CO_GENERATOR != 0
+        in_generator = bool(frame.f_code.co_flags & CO_GENERATOR)
         #: The block is in a `@contextmanager`, so it encloses the `with` statement that uses that.
         self.is_wrapped = in_generator and _module(frame.f_back) == "contextlib"
         # A generator loses its callers when it is suspended, so record them now. An ordinary function keeps them.
@@ -59,10 +58,8 @@ class Scope:
         self.may_be_dropped = in_generator
         if self.is_wrapped and self._callers is not None:
             self.may_be_dropped = len(self._callers.generators) > 1  # the first is the context manager itself
-        #: The frames through which the block can be on the stack of another thread.
-        self.movable_frames = [frame] if flags & RESUMABLE else []
-        if self._callers is not None:
-            self.movable_frames += self._callers.generators
+        #: The block may continue on another thread.
+        self.can_move = self._callers is not None or frame.f_code.co_flags & _RESUMABLE != 0
         _add_to_context(self)
 
     def is_left_by(self, caller: FrameType) -> bool:
@@ -87,10 +84,10 @@ class Scope:
 
     def is_on_stack(self) -> bool:
         """Return whether the block is on the current call stack. A generator that keeps the block open also counts."""
-        if not self.movable_frames and self.thread is not threading.current_thread():
+        if not self.can_move and self.thread is not threading.current_thread():
             return False
         generators = () if self._callers is None else self._callers.generators
-        return any(self._is_statement(frame) or frame in generators for frame in stack_from(sys._getframe()))
+        return any(self._is_statement(frame) or frame in generators for frame in _stack(sys._getframe()))
 
     def is_current(self) -> bool:
         """Return whether the current code is running inside the block, or in the task that entered the block."""
@@ -109,7 +106,7 @@ class Scope:
             return True
         return self.thread is threading.current_thread() and (
             self.thread is threading.main_thread()
-            or any(frame.f_code.co_flags & (CO_COROUTINE | CO_ASYNC_GENERATOR) for frame in stack_from(sys._getframe()))
+            or any(frame.f_code.co_flags & (CO_COROUTINE | CO_ASYNC_GENERATOR) for frame in _stack(sys._getframe()))
         )
 
     def _is_statement(self, frame: FrameType) -> bool:
@@ -164,7 +161,7 @@ def _in_context() -> Iterator[Scope]:
 
 def _callers(innermost: FrameType) -> _CallContext:
     generators, job = [], None
-    for frame in stack_from(innermost):
+    for frame in _stack(innermost):
         code = frame.f_code
         if code.co_flags & CO_GENERATOR:
             generators.append(frame)
@@ -175,7 +172,7 @@ def _callers(innermost: FrameType) -> _CallContext:
     return _CallContext(generators, job)
 
 
-def stack_from(frame: FrameType | None) -> Iterator[FrameType]:
+def _stack(frame: FrameType | None) -> Iterator[FrameType]:
     while frame is not None:
         yield frame
         frame = frame.f_back

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import itertools
 import os
-import sys
 import threading
 from dataclasses import dataclass, field
 from operator import attrgetter
@@ -19,7 +18,7 @@ from weakref import WeakValueDictionary
 from coord._features.calls.caller import caller_of
 from coord._features.locks.hold_state import Phase, state_of
 from coord._features.usage import streams
-from coord._platform.scopes import RESUMABLE, Scope, stack_from
+from coord._platform.scopes import Scope
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -52,9 +51,9 @@ class LockBlock:
 #: The open blocks in ordered sets, oldest first, by a hash of their lock. A set for each lock would have to be deleted
 #: when it is empty, and without a mutex that could lose a block that another thread is adding.
 _open: dict[int, dict[LockBlock, None]] = {}
-#: The same blocks by a hash of their lock and a place: the id of their thread, and of each of their movable frames.
-_by_place: dict[int, dict[LockBlock, None]] = {}
-#: The blocks that have movable frames, by a hash of their lock. Only these require a search of the call stack.
+#: The blocks that stay on their thread, by a hash of their lock and that thread.
+_by_thread: dict[int, dict[LockBlock, None]] = {}
+#: The other blocks, such as those in generators, by a hash of their lock.
 _movable: dict[int, dict[LockBlock, None]] = {}
 _BUCKETS = 4093
 #: The open blocks that belong to exit stacks, and how many of them were not released when they were last checked.
@@ -70,20 +69,21 @@ def _bucket(lock: tuple[object, str]) -> dict[LockBlock, None]:
     return _open.setdefault(hash(lock) % _BUCKETS, {})
 
 
-def _place(lock: tuple[object, str], place: int) -> dict[LockBlock, None]:
-    return _by_place.setdefault(hash((lock, place)) % _BUCKETS, {})
+def _of_thread(lock: tuple[object, str], thread: threading.Thread) -> dict[LockBlock, None]:
+    return _by_thread.setdefault(hash((lock, id(thread))) % _BUCKETS, {})
 
 
 def add(block: LockBlock) -> None:
     """Register a block."""
     global _unreleased
     scope = block.scope
-    sets: tuple[dict[LockBlock, None], ...] = _place(block.lock, id(scope.thread)), _bucket(block.lock)
-    if scope.movable_frames:
-        movable = _movable.setdefault(hash(block.lock) % _BUCKETS, {})
-        sets = movable, *[_place(block.lock, id(frame)) for frame in scope.movable_frames], *sets
+    if scope.can_move:
+        place = _movable.setdefault(hash(block.lock) % _BUCKETS, {})
         if scope.may_be_dropped:
             block.origin = streams.record_block()
+    else:
+        place = _of_thread(block.lock, scope.thread)
+    sets: tuple[dict[LockBlock, None], ...] = place, _bucket(block.lock)
     if scope.exit_stack is not None:
         # After `ExitStack.pop_all()` and `release()`, the `__exit__` of a block may never come.
         if len(_stacked) > _RELEASED_MAX + 2 * _unreleased:
@@ -113,19 +113,16 @@ def may_have_any(lock: tuple[object, str]) -> bool:
 
 
 def near_caller(lock: tuple[object, str]) -> list[LockBlock]:
-    """Return the open blocks of a lock that this thread has entered or that may be on its stack, oldest first.
+    """Return the open blocks of a lock that this thread has entered or that can move to it, oldest first.
 
     The result covers all handles, and excludes blocks inherited from a parent process. The cost does not depend on the
-    blocks of other threads, of which a shared lock can have thousands.
+    blocks that stay on other threads, of which a shared lock can have thousands.
     """
     if not may_have_any(lock):
         return []
     thread = threading.current_thread()
-    near = {block for block in _place(lock, id(thread)).copy() if block.scope.thread is thread}
-    if _movable.get(hash(lock) % _BUCKETS):
-        for frame in stack_from(sys._getframe(1)):
-            if frame.f_code.co_flags & RESUMABLE:
-                near.update(block for block in _place(lock, id(frame)).copy() if frame in block.scope.movable_frames)
+    near = [block for block in _of_thread(lock, thread).copy() if block.scope.thread is thread]
+    near += _movable.get(hash(lock) % _BUCKETS, {}).copy()
     found = [block for block in near if block.lock == lock and block.pid == os.getpid()]
     return sorted(found, key=attrgetter("number"))
 

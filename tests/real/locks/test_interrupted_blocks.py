@@ -109,7 +109,7 @@ def check_every_line(here, name, action, depth=None):
         caller.running_loop().call(lambda: None, MAX_WAIT)
         until(is_free, f"a free lock after {error}", interval=0.001)
         assert not caller.jobs.threads and not caller.jobs.executing, error
-        sets = [each for index in (blocks._open, blocks._by_place, blocks._movable) for each in index.copy().values()]
+        sets = [each for index in (blocks._open, blocks._by_thread, blocks._movable) for each in index.copy().values()]
         assert not any(block.lock == (caller, name) for each in sets if each for block in each.copy()), error
         assert not blocks.in_tasks.get((caller, name)), error
         gc.collect(0)

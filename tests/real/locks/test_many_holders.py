@@ -40,11 +40,6 @@ def use(lock):
         pass
 
 
-def in_generator(lock):
-    with lock:
-        yield
-
-
 async def in_async_generator(lock):
     async with lock:
         yield
@@ -80,25 +75,17 @@ async def stay_in_context_manager(lock, stay):
         await stay()
 
 
-async def stay_in_generator(lock, stay):
-    generator = in_async_generator(lock)
-    await anext(generator)
-    await stay()
-    await anext(generator, None)
-
-
-@pytest.mark.parametrize("wrap", [lambda lock: lock, contextmanager(in_generator)], ids=["plain", "wrapped"])
-def test_a_block_beside_many_threads(alone, lock_of, wrap):
+def test_a_block_beside_many_threads(alone, lock_of):
     costs = []
     with ExitStack() as threads:
         for more in FEW, MANY - FEW:
             for _ in range(more):
-                threads.enter_context(thread_inside(wrap(lock_of(alone))))
+                threads.enter_context(thread_inside(lock_of(alone)))
             costs.append(cost(lambda: use(lock_of(alone))))
     assert costs[1] < costs[0] + TOLERANCE
 
 
-@pytest.mark.parametrize("holder", [stay_in_block, stay_in_context_manager, stay_in_generator])
+@pytest.mark.parametrize("holder", [stay_in_block, stay_in_context_manager])
 def test_a_block_beside_many_tasks(alone, lock_of, holder):
     async def stay():
         entered.release()
@@ -132,23 +119,9 @@ def test_a_block_beside_many_tasks(alone, lock_of, holder):
         assert many < few + TOLERANCE
 
 
-@pytest.fixture
-def colliding(monkeypatch):
-    """Make all hashes of the index collide."""
+def test_a_hash_collision_does_not_bring_another_threads_block_near(alone, monkeypatch):
     monkeypatch.setattr(blocks, "_BUCKETS", 1)
-    for index in "_open", "_by_place", "_movable":
+    for index in "_open", "_by_thread", "_movable":
         monkeypatch.setattr(blocks, index, {})
-
-
-def test_a_plain_block_of_another_thread_causes_no_search_of_the_stack(alone, colliding, monkeypatch):
-    monkeypatch.delattr(blocks, "stack_from")
     with thread_inside(alone.lock("many", shared=True)):
-        use(alone.lock("many", shared=True))
-
-
-def test_a_hash_collision_does_not_bring_another_threads_generator_near(alone, colliding):
-    def near():
-        yield blocks.near_caller((caller_of(alone), "many"))
-
-    with thread_inside(contextmanager(in_generator)(alone.lock("many", shared=True))):
-        assert list(near()) == [[]]
+        assert blocks.near_caller((caller_of(alone), "many")) == []

@@ -87,6 +87,11 @@ class _Subscription:
         self.retry_at = float("inf")
         self.rewound_at = now
 
+    @property
+    def is_settled(self) -> bool:
+        """Whether the client has received and acknowledged all updates."""
+        return not self.in_flight
+
 
 class _KeyWatch(_Subscription):
     """A watch on all keys with a given prefix.
@@ -104,6 +109,10 @@ class _KeyWatch(_Subscription):
         self.is_current = False
         #: A position in the client's `Downlink` that is not before the end of the oldest unacknowledged message.
         self.oldest_position = 0
+
+    @property
+    def is_settled(self) -> bool:
+        return self.is_current and not self.in_flight
 
     @property
     def is_delivering(self) -> bool:
@@ -141,6 +150,8 @@ class SubscriptionService:
         #: index.
         self._advance_at, self._advance_by, self._advanced_index = 0.0, 0.0, 0
         self._locks: dict[tuple[bytes, int], _LockWatch] = {}
+        #: Includes every subscription that is not settled, so that the others cost nothing. `housekeep` prunes it.
+        self._active: dict[_KeyWatch | _LockWatch, None] = {}
         #: Requests that wait while the member is loading its first data.
         self._held: dict[tuple[bytes, int], Callable[[], None]] = {}
         #: Observations by the lock's name.
@@ -252,8 +263,10 @@ class SubscriptionService:
         if watch is not None:
             self._by_prefix.discard(watch.prefix, watch)
             self._clear(watch)
+            self._active.pop(watch, None)
         lock = self._locks.pop((client.route, number), None)
         if lock is not None:
+            self._active.pop(lock, None)
             named = self._by_name[lock.name]
             del named[lock]
             if not named:
@@ -323,18 +336,19 @@ class SubscriptionService:
 
     def is_idle(self) -> bool:
         """Return whether every subscriber has received and acknowledged all updates."""
-        return (
-            not self._held
-            and all(watch.is_current and not watch.in_flight for watch in self._watches.values())
-            and not any(lock.in_flight for lock in self._locks.values())
-        )
+        return not self._held and all(watch.is_settled for watch in self._active)
 
     def housekeep(self) -> None:
         """Resend unacknowledged messages and advance the watches. Called once per heartbeat."""
         now = self._replica.now
         self._release()
-        for watch in self._watches.values():
-            if now >= watch.retry_at and not watch.is_delivering:
+        for watch in list(self._active):
+            if isinstance(watch, _LockWatch):
+                if now >= watch.retry_at:
+                    self._back_off(watch)
+                    watch.holder = ""
+                    self._send_holder(watch)
+            elif now >= watch.retry_at and not watch.is_delivering:
                 self._back_off(watch)
                 self._rewind(watch, watch.seen)
                 self._feed(watch)
@@ -342,11 +356,7 @@ class SubscriptionService:
                 self._feed(watch)
         if self._watches and self._is_advance_due():
             self._advance()
-        for lock in self._locks.values():
-            if now >= lock.retry_at:
-                self._back_off(lock)
-                lock.holder = ""
-                self._send_holder(lock)
+        self._active = {watch: None for watch in self._active if not watch.is_settled}
 
     def _back_off(self, watch: _Subscription) -> None:
         watch.retry_heartbeats = min(2 * watch.retry_heartbeats, _RETRY_HEARTBEATS_MAX)
@@ -366,6 +376,7 @@ class SubscriptionService:
         if known == lock.holder:
             return
         lock.holder = known
+        self._active[lock] = None
         index = self._replica.machine.applied_index
         # Only the newest holder counts, so at most one message waits for an acknowledgement.
         lock.in_flight.clear()
@@ -379,6 +390,7 @@ class SubscriptionService:
     def _feed(self, watch: _KeyWatch) -> bool:
         """Send as many changes as the client's flow control window allows. Return whether any were sent."""
         fed = False
+        self._active[watch] = None
         self._resume(watch)
         while self._has_room(watch):
             found = self._next(watch)

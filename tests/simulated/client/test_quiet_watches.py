@@ -14,7 +14,7 @@ from coord._features.calls.config_writes import put_arguments
 from simulated.client import simulation as simulation_module
 from simulated.client.reads import ReadSimulation
 from simulated.client.simulation import NAMES, OPTIONS
-from support.work import without_collections
+from support.work import events, without_collections
 
 
 def quiet_watch(monkeypatch, **options):
@@ -113,3 +113,22 @@ def test_a_write_does_no_work_for_unrelated_watches(monkeypatch):
     monkeypatch.setattr(simulation_module, "OPTIONS", replace(OPTIONS, **slow))
     few, many = lines_for_writes(2), lines_for_writes(300)
     assert many < few + 2 * 300, "each unrelated watch adds at least one executed line to a write"
+
+
+def test_a_heartbeat_does_no_work_for_quiet_watches(monkeypatch):
+    sim, _ = quiet_watch(monkeypatch)
+    (reader,) = sim.readers
+    subscriptions = sim.processes[reader.client.remote.connection.member_name].replica.service.subscriptions
+
+    def lines():
+        sim.run(1)
+        assert subscriptions.is_idle()
+        return events(subscriptions.housekeep) + events(subscriptions.is_idle)
+
+    few = lines()
+    watches = [reader.config.watch(f"w/{number}/") for number in range(50)]
+    for number in range(len(watches)):
+        reader.client.remote.subscriptions.observe(f"w/{number}/", lambda leader_info: None, lambda error: None)
+    reader.client.schedule_iteration()
+    assert lines() < few + 50
+    assert len(subscriptions) > 100

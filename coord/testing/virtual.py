@@ -273,7 +273,8 @@ class VirtualLoop(Loop):
 
     def executor(self, name: str) -> VirtualDispatcher:
         executor = VirtualDispatcher(self.runtime)
-        self._executors = [*(other for other in self._executors if not other.closed), executor]
+        # Virtual time does not run the periodic tasks, which would remove the closed executors.
+        self._executors = {other: None for other in (*self._executors, executor) if not other.closed}
         return executor
 
     def when(self, condition: Callable[[], Any], deadline: float) -> Any:

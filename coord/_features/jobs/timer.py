@@ -54,7 +54,7 @@ _log = Log("coord.jobs")
 _CLOCK_SECONDS = 1.0
 #: A loop timer is set only for deadlines this close, because it cannot be cancelled and ignores the wall clock.
 _HORIZON_SECONDS = 3.0
-#: Each change of a followed prefix costs time for every schedule, so changes are handled at most this often.
+#: A change of a followed prefix may cost time for every schedule, so changes are handled at most this often.
 _CHANGES_SECONDS = 0.1
 #: Added for each due item of a set, because thousands of them may fail together.
 _ITEM_CHANGES_SECONDS = 0.0004
@@ -287,9 +287,9 @@ class Timer:
         if TRIGGERS in changes:
             self._read_triggers()
         now = self._loop.wall_clock()
-        for name in self._wake:
-            is_pending = self._entries[name].is_waiting(now)
-            if SERVING in changes or name in self._triggers or (RETRY_DELAYS in changes and is_pending):
+        affects_all = SERVING in changes or RETRY_DELAYS in changes
+        for name in self._wake if affects_all else self._triggers.keys() & self._wake.keys():
+            if SERVING in changes or name in self._triggers or self._entries[name].is_waiting(now):
                 self._wake[name] = self._wake_min = -math.inf
         self._tick()
 

@@ -11,6 +11,7 @@ from coord._features.jobs.invocation import JOB_NAMES
 from coord._features.jobs.listing import serving_workers
 from coord._features.jobs.plan import Jitter
 from coord._features.jobs.timer import TIMER
+from coord._features.jobs.turn import Turn
 from coord.testing import Group
 from simulated.jobs.deployment import DAY, HOUR, MINUTE, NOON
 from simulated.jobs.long_run import memory_of
@@ -259,3 +260,14 @@ def test_a_rolling_deployment_is_not_logged(site, caplog):
         site.declare(DAY, on=worker)
     site.group.run(100)
     assert "different timetables" not in logged(caplog)
+
+
+def test_a_trigger_does_not_examine_the_other_schedules(single, monkeypatch):
+    jobs = [single.declare(DAY, name=name) for name in ("job", "other")]
+    single.group.run(2)
+    examined = []
+    is_waiting = Turn.is_waiting
+    monkeypatch.setattr(Turn, "is_waiting", lambda turn, now: examined.append(turn.name) or is_waiting(turn, now))
+    assert jobs[0].trigger(again=True).outcome == "ran"
+    single.group.run(1)
+    assert "other" not in examined

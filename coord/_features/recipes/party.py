@@ -231,7 +231,12 @@ class Party:
         return {member: decode_value(value) for member, value in self._present(rows)}
 
     def __contains__(self, member: object) -> bool:
-        return member in self.members()
+        if not isinstance(member, str):
+            return False
+        key = self._prefix + quote(member, safe="", errors="surrogatepass")
+        config = self._caller.config_as_of(False, None)
+        record = config.get(key) if len(key.encode()) <= commands.KEY_BYTES_MAX else None
+        return record is not None and bool(record.session)
 
     def __iter__(self) -> Iterator[str]:
         """Iterate over the names of the party members in sorted order."""

@@ -60,6 +60,11 @@ def test_a_party_is_a_collection_of_names(here):
     with party, here.party("workers", member="~last"):
         assert (len(party), list(party)) == (2, [here.name, "~last"])
         assert here.name in party and "absent" not in party
+    here.config["coord/party/workers/manual"] = None
+    with here.party("workers", member="a/b:c"), here.party("workers/nested", member="name"):
+        assert "a/b:c" in party
+        for other in "manual", "nested/name", "a%2Fb%3Ac", "", "x" * 5000, "\ud800", None, 1:
+            assert other not in party
 
 
 def test_handles_may_join_under_their_own_names(here, other):

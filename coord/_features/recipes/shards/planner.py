@@ -61,6 +61,8 @@ class Planner(Owner):
         self._first_change = self._stable_at = -math.inf
         #: The prefix whose keys are the items, and the copy of those keys.
         self._source: tuple[str, PrefixCopy] | None = None
+        #: The keys that `_items` last found in that copy.
+        self._source_keys: list[str] | None = None
         #: The term in which a check found all locks free while there was no plan, and whether a check is pending.
         self._free_in: Term | None = None
         self._checking = False
@@ -156,15 +158,25 @@ class Planner(Owner):
         self._follow(layout if isinstance(layout, str) else None)
         if isinstance(layout, int):
             return range(layout)
-        store = None if self._source is None else self._source[1].store
-        return None if store is None else store.keys(layout)
+        self._source_keys = self._read_source()
+        return self._source_keys
+
+    def _read_source(self) -> list[str] | None:
+        if self._source is None or (store := self._source[1].store) is None:
+            return None
+        return store.keys(self._source[0])
+
+    def _source_changed(self) -> None:
+        # The plan does not depend on the keys' values, and a wake-up costs time for every item.
+        if self._read_source() != self._source_keys:
+            self._wake()
 
     def _follow(self, prefix: str | None) -> None:
         if self._source is not None and self._source[0] != prefix:
             self._source[1].close()
             self._source = None
         if self._source is None and prefix is not None:
-            self._source = prefix, self._caller.view.follow(prefix, self._wake, self._source_failed)
+            self._source = prefix, self._caller.view.follow(prefix, self._source_changed, self._source_failed)
 
     def _source_failed(self, error: CoordError) -> None:
         if self._loop.engine.failure is None and self.campaign.is_wanted:

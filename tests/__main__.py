@@ -44,6 +44,7 @@ COMMANDS = {
     "starved": "the write latency of a group whose leader runs in a CPU-bound application",
     "hostile": "a group with keys under ten attacks",
     "scale": "a million keys",
+    "growth": "the bytecodes of calls and of an idle second, beside 10, 100 and 1,000 locks, watches and so on",
     "drill": "three hosts with one hidden fault, for an operator to find and repair",
 }
 _CAMPAIGNS = ("faults", "locks", "membership", "deployed", "starved", "hostile", "scale", "drill")
@@ -55,6 +56,7 @@ _MODULES = {
     "scheduling": "simulated.jobs",
     "registers": "real.paxos",
     "fuzz": "pure.fuzz",
+    "growth": "real.features.growth",
     "full": "support.full_suite",
     "repeat": "support.repeat",
     "new-seeds": "support.new_seeds",

@@ -232,7 +232,7 @@ class Party:
 
     def __contains__(self, member: object) -> bool:
         if not isinstance(member, str):
-            return False
+            return member in self.members()
         key = self._prefix + quote(member, safe="", errors="surrogatepass")
         config = self._caller.config_as_of(False, None)
         record = config.get(key) if len(key.encode()) <= commands.KEY_BYTES_MAX else None

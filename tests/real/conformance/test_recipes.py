@@ -65,6 +65,8 @@ def test_a_party_is_a_collection_of_names(here):
         assert "a/b:c" in party
         for other in "manual", "nested/name", "a%2Fb%3Ac", "", "x" * 5000, "\ud800", None, 1:
             assert other not in party
+    with pytest.raises(TypeError):
+        _ = [] in party
 
 
 def test_handles_may_join_under_their_own_names(here, other):

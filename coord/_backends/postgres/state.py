@@ -111,7 +111,16 @@ class LogState:
 
     @property
     def keeps_sessions(self) -> bool:
-        """Whether sessions can continue in a new epoch."""
+        """Whether sessions can continue in a new epoch, which requires protocol version 6.
+
+        Release 0.4.0 supports only version 5. At that version, an epoch ends all sessions, and waits for the end of the
+        minute and for the longest TTL ever used. Each restart of the server also puts the tokens a minute further
+        ahead. After a crash loop, a restore within the next minutes can therefore lower them, unless a process lives
+        through the restore.
+
+        If a failover loses the row that raised the version, the recovery uses version 5 again. Its tokens are still
+        higher, because those of version 6 run a minute behind. See `coord._member.epoch`.
+        """
         return active("exact epochs", self.machine.protocol)
 
     @property
@@ -123,8 +132,12 @@ class LogState:
         return max(0, self._leases_end - self.machine.time, *ttls)
 
     def common_protocol(self) -> int:
-        """Return the newest protocol version that this process and all live sessions support."""
-        # While the gate is closed, the processes of an older release may be about to open their sessions again.
+        """Return the newest protocol version that this process and all live sessions support.
+
+        The version does not rise while the gate is closed, or a newer worker that reconnects first would lock out the
+        older ones. It also waits up to `_RETURN_WAIT` for an older worker whose session ended without a clean stop.
+        Snapshots do not record such workers, so a process that starts from a later snapshot does not wait.
+        """
         if self.machine.protocol == NEWEST or self.machine.locks.gate.opens_at:
             return self.machine.protocol
         if any(self.machine.time < until for until in self._awaited.values()):

@@ -11,7 +11,7 @@ import random
 import sys
 
 from simulated.simulation.case import Case, read_case
-from simulated.simulation.ledger import add_row
+from simulated.simulation.ledger import add_run
 from simulated.simulation.run import Totals, run_seeds
 from simulated.simulation.shrink import shrink
 
@@ -26,7 +26,7 @@ def main() -> int:
     parser.add_argument("--only", metavar="KIND:NUMBER,...", help="inject only these faults in one seed")
     parser.add_argument("--keep-going", action="store_true", help="do not stop at the first failure")
     parser.add_argument("--jobs", type=int, default=1, help="processes")
-    parser.add_argument("--ledger", action="store_true", help="record a successful run in LEDGER.md")
+    parser.add_argument("--ledger", action="store_true", help="add a successful run to the totals in LEDGER.md")
     options = parser.parse_args()
     if options.seed is None:
         options.seed = random.SystemRandom().randrange(1 << 32)
@@ -61,7 +61,7 @@ def many(options: argparse.Namespace) -> int:
     if totals.failures:
         print(f"{len(totals.failures)} of {totals.seeds} seeds failed: {[failure.seed for failure in totals.failures]}")
     elif options.ledger:
-        add_row(options.seed, totals)
+        add_run(options.seed, totals)
     return bool(totals.failures)
 
 

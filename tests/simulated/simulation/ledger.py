@@ -1,4 +1,4 @@
-"""The ledger: an append-only table of the long runs that passed, by commit, with the totals in its last row."""
+"""The ledger: the totals of the long runs that passed."""
 
 from __future__ import annotations
 
@@ -11,13 +11,12 @@ from support.checkout import ROOT
 LEDGER = Path(__file__).with_name("LEDGER.md")
 _HEAD = """# Ledger of simulated runs
 
-Each row is a long run that passed on a clean checkout, and the last row has the totals. To add a row, run
-`python tests simulation --seed FIRST --count SEEDS --jobs 2 --ledger`
+These are the totals of the long runs that passed on a clean checkout. To add a run, use
+`python tests simulation --seed FIRST --count SEEDS --jobs 2 --ledger`, and commit this file with the line that the command prints.
+The file's history has the commit and the seeds of each run.
 
 """
 _COLUMNS = (
-    "commit",
-    "first seed",
     "seeds",
     "events",
     "simulated hours",
@@ -26,20 +25,16 @@ _COLUMNS = (
     "disk faults",
     "entries committed",
     "operations",
-    "probes met",
 )
 _DISKS = ("disk error", "full disk", "rot", "misdirected write", "wiped disk", "stall")
 
 
-def rows() -> list[list[str]]:
-    if not LEDGER.exists():
-        return []
-    lines = [line for line in LEDGER.read_text().splitlines() if line.startswith("| ")]
-    table = [[cell.strip() for cell in line.strip("|").split("|")] for line in lines]
-    return [row for row in table if row[0] not in ("commit", "---", "all")]
+def _recorded() -> list[float]:
+    last_row = LEDGER.read_text().splitlines()[-1]
+    return [float(cell) for cell in last_row.strip("|").split("|")]
 
 
-def add_row(first: int, totals: Totals) -> None:
+def add_run(first: int, totals: Totals) -> None:
     changed = subprocess.run(["git", "status", "--porcelain"], cwd=ROOT, capture_output=True, text=True, check=True)
     if changed.stdout.strip():
         raise SystemExit("the ledger was not updated, because the checkout has uncommitted changes")
@@ -48,7 +43,6 @@ def add_row(first: int, totals: Totals) -> None:
     ).stdout.strip()
     met = len(totals.probes) - len(totals.never_met())
     numbers = [
-        first,
         totals.seeds,
         totals.events,
         round(totals.seconds / 3600, 2),
@@ -58,8 +52,7 @@ def add_row(first: int, totals: Totals) -> None:
         totals.committed,
         totals.operations,
     ]
-    table = [*rows(), [commit, *map(str, numbers), f"{met} of {len(totals.probes)}"]]
-    sums = [sum(float(row[column]) for row in table) for column in range(2, 10)]
-    last = ["all", "", *(f"{value:g}" if value % 1 else f"{value:.0f}" for value in sums), ""]
-    lines = [_COLUMNS, ["---"] * len(_COLUMNS), *table, last]
+    sums = [f"{round(old + new, 2):.15g}" for old, new in zip(_recorded(), numbers, strict=True)]
+    lines = [_COLUMNS, ["---"] * len(_COLUMNS), sums]
     LEDGER.write_text(_HEAD + "".join(f"| {' | '.join(line)} |\n" for line in lines))
+    print(f"On {commit}, {totals.seeds} seeds from {first} passed, and met {met} of {len(totals.probes)} probes.")

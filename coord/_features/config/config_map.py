@@ -215,7 +215,9 @@ class ConfigMap(MutableMapping[str, Any]):
         """Set `key` to `value` and return the new revision.
 
         ephemeral: delete the key when this coordinator's session ends.
-        ttl: delete the key after at least this many seconds of cluster time. A put without `ttl` clears an earlier TTL.
+        ttl: delete the key after at least this many seconds. A put without `ttl` clears an earlier TTL. On one host,
+            the time runs only while a process is using the group, so a key does not expire between two scripts. With
+            several members, it runs only while the group has a leader.
 
         Raises Conflict if the key is ephemeral and belongs to another live session.
         """

@@ -210,9 +210,15 @@ class Lock:
 
         timeout: the limit for the whole call in seconds, which applies even if the group hangs. -1 waits forever, and
             None uses `default_timeout`. With `blocking=False` or a timeout of 0, the call tries once without queueing,
-            and raises Unavailable if the group does not respond within `default_timeout`. On PostgreSQL, it
-            also waits up to `session_ttl` for the lease of a holder that died while no other process was running.
-            A process that started after a restart of PostgreSQL waits for the delay that follows the restart.
+            and raises Unavailable if the group does not respond within `default_timeout`.
+
+        On PostgreSQL, a single try waits in two cases, so that short scripts can get the lock. If the holder has not
+        renewed its session for more than its `session_ttl`, as when it died while no other process was running, the
+        call waits up to another `session_ttl` to confirm that. A process that started after a restart of PostgreSQL
+        also waits for the delay that follows the restart. However, the call does not wait for a lease that is still
+        valid, or for a lock-delay. It therefore returns None if a process is killed and quickly restarted in a new
+        container, where it cannot prove its predecessor's exit. To wait for such a holder, use a blocking call with a
+        timeout above `session_ttl` plus the lock-delay (20 s by default).
 
         If the call has to start the coordinator, it raises the error of a failed start. However, while a server such
         as gunicorn is loading the application, a call without a timeout retries until the group is available.

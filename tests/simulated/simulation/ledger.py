@@ -12,7 +12,8 @@ LEDGER = Path(__file__).with_name("LEDGER.md")
 _HEAD = """# Ledger of simulated runs
 
 These are the totals of the long runs that passed on a clean checkout. To add a run, use
-`python tests simulation --seed FIRST --count SEEDS --jobs 2 --ledger`, and commit this file with the line that the command prints.
+`python tests simulation --seed FIRST --count SEEDS --jobs 2 --ledger`.
+Commit this file, and put the line that the command prints into the commit's body.
 The file's history has the commit and the seeds of each run.
 
 """

@@ -142,7 +142,8 @@ class Serving:
     def locks_outlast_outage(self) -> bool:
         """Return whether a lock without a timeout retries the start, because its error could halt a whole server.
 
-        uvicorn ignores signals during a lifespan's startup, so a wait there needs gunicorn, which kills such a worker.
+        uvicorn ignores signals during a lifespan's startup, so a wait there needs gunicorn, which kills such a worker
+        at shutdown. gunicorn's `--timeout` does not apply to a worker that is still starting.
         """
         if uwsgi.is_host() and not uwsgi.is_worker():
             return False  # its first process ignores SIGTERM while loading, and has no workers to protect yet

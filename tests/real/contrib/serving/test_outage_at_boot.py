@@ -118,7 +118,7 @@ def test_a_healthy_worker_survives_with_the_default_timeouts(directory, kind):
         (killed,) = set(map(int, re.findall(r"<migrated (\d+)>", server.log()))) - {healthy}
         os.kill(killed, signal.SIGKILL)
         with pytest.raises(subprocess.TimeoutExpired):
-            server.process.wait(45)  # longer than an attempt, and than gunicorn's timeout
+            server.process.wait(45)  # longer than an attempt, whose error would stop gunicorn
         assert server.get() == healthy
         with member(directory):
             await_log(server, "<migrated", 3)

@@ -60,6 +60,8 @@ def warnings_for(command: str, args: argparse.Namespace) -> list[str]:
     """Return the warnings about the environment variables that `command` uses."""
     if command == "worker":
         return []  # the application's `from_env` reports them
+    if command == "demo":
+        return []  # it ignores all variables
     warnings = [*setting_warnings.misspellings().values(), *setting_warnings.unprocessed_values({})]
     links = (*setting_warnings.LINKS, "config", "control", "join")
     # Other commands only reach a running member, whose settings may come from the application's code.

@@ -1,1 +1,1 @@
-"""`coord demo`: a local three-member group that demonstrates a leader failover."""
+"""`coord demo`: three local workers that elect a leader, share a lock and a flag, and survive the leader's death."""

@@ -1,81 +1,128 @@
-"""Tests for `coord demo`: a complete run, interruptions, and the detection of lost writes."""
+"""Tests for `coord demo`: a complete run, a planted fault, and interruptions."""
 
 from __future__ import annotations
 
 import os
 import re
+import select
 import signal
+import socket
 import sys
 from pathlib import Path
 from types import SimpleNamespace
-from unittest import mock
 
 import pytest
 
 from coord._backends.control.errors import CommandError
-from coord.cli.demo.command import LIMIT_SECONDS, Demo, missing_writes
-from coord.cli.demo.member import SLOTS, key_of
-from real.cli.examples import matches_page
+from coord._platform import variables
+from coord.cli.demo.journal import Reader, Writer
+from coord.cli.demo.processes import worker_environment
+from coord.cli.demo.story import LIMIT_SECONDS, Story
+from real.cli.examples import examples, matches_page
 from real.cli.terminal import CTRL_C, StartTerminal
-from support.command_line import Process
+from support.command_line import Process, environment
+from support.exposition import fetch
+from support.pages import ROOT, read
 from support.waiting import until
 
 #: Shortens the pauses that let a viewer follow the demo. Its steps stay the same.
 SHORT_PAUSES = """
 import sys
 from coord.cli import main
-from coord.cli.demo import command as demo
-demo._BEFORE_KILL = demo._BEFORE_RESTART = demo._AFTER_RESTART = 0.2
+from coord.cli.demo import story
+story._PAUSE_SECONDS = 0.1
 sys.exit(main.main())
+"""
+#: A `sitecustomize` module that makes the workers read an outdated number.
+STALE_READS = """
+from coord import ConfigMap
+get = ConfigMap.get
+ConfigMap.get = lambda self, key, default=None: min(get(self, key, default), 2)
 """
 
 
-def test_a_complete_run_without_a_terminal(workdir: Path) -> None:
-    demo = Process("demo", TMPDIR=str(workdir))
-    for step in ("is the leader in term", "killed the leader", "with its existing data directory", "has caught up"):
-        demo.wait_for(step)
-    assert demo.wait() == 0, demo.errors
-    text = "\n".join(demo.lines)
+def with_any_worker(text: str) -> str:
+    """Replace the workers' names, because any of them may be elected, and remove the padding of the times."""
+    return re.sub(r"\b[abc]\b", "x", re.sub(r"(?m)^ +", "", text))
+
+
+def test_a_complete_run_that_ignores_the_environment(workdir: Path, tmp_path: Path) -> None:
+    """The variables name a listener and a directory, which must stay untouched."""
+    (config := tmp_path / "coord.toml").write_text(f'data_dir = "{tmp_path}/data"')
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        address = f"127.0.0.1:{listener.getsockname()[1]}"
+        demo = Process(
+            "demo",
+            TMPDIR=str(workdir),
+            COORD_ENDPOINTS=f"tcp://{address}",
+            COORD_CONFIG=str(config),
+            COORD_DATA_DIR=str(tmp_path / "data"),
+            COORD_DATADIR="misspelled",
+            COORD_SERVE="0",
+            PROMETHEUS_MULTIPROC_DIR=str(tmp_path),
+            http_proxy=f"http://{address}",
+            no_proxy="",
+        )
+        for step in ("is elected leader", "killed the leader", "with its existing data directory", "checked"):
+            demo.wait_for(step)
+        assert demo.wait() == 0, demo.errors
+        assert select.select([listener], [], [], 0)[0] == []
+    assert list(tmp_path.iterdir()) == [config]
+    assert list(workdir.iterdir()) == []
     assert demo.errors == ""
+    text = "\n".join(demo.lines) + "\n"
     assert "\x1b" not in text
-    assert matches_page("coord demo", text + "\n")
-    killed = re.search(r"killed the leader, ([abc]), with SIGKILL", text)
-    assert killed is not None
-    leaders = re.findall(r"([abc]) is the leader in term (\d+)", text)
-    assert leaders[-1][0] != killed[1]
-    assert int(leaders[0][1]) < int(leaders[-1][1])
-    assert f"{killed[1]} has caught up" in text
-    assert "all three replicas match" in text
-    found = re.search(r"ok  (\d+) writes acknowledged, none lost.* paused writes for (\d+) ms", text)
-    assert found is not None
-    assert int(found[1]) >= 10
-    assert leftovers(workdir) == []
+    assert matches_page("coord demo", with_any_worker(text), with_any_worker(read("cli"))), text
+    killed, token = re.search(r"killed the leader, (.), .* token (\d+)", text).groups()
+    after = text.partition("killed the leader")[2]
+    assert re.search(r"(.) is elected leader", after)[1] != killed
+    assert int(re.search(r"has the lock with token (\d+)", after)[1]) > int(token)
+    assert f"restarted {killed}" in after
+
+
+def test_the_readme_quotes_the_output_in_the_reference() -> None:
+    quoted = dict(examples((ROOT / "README.md").read_text(encoding="utf-8")))["coord demo"]
+    assert set(quoted.splitlines()) - {"..."} <= set(dict(examples(read("cli")))["coord demo"].splitlines())
+
+
+def test_workers_inherit_no_setting(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    names = [*map(variables.name_of, variables.NAMES), "PROMETHEUS_MULTIPROC_DIR", "prometheus_multiproc_dir"]
+    for name in (*names, "UNRELATED"):
+        monkeypatch.setenv(name, "1")
+    assert worker_environment(tmp_path).keys() & {*names, "UNRELATED"} == {"UNRELATED"}
+
+
+def test_a_planted_fault_gives_a_nonzero_exit_code(workdir: Path, tmp_path: Path, terminal: StartTerminal) -> None:
+    (tmp_path / "sitecustomize.py").write_text(STALE_READS)
+    path = os.pathsep.join([str(tmp_path), environment()["PYTHONPATH"]])
+    demo = terminal("demo", program=(sys.executable, "-c", SHORT_PAUSES), TMPDIR=str(workdir), PYTHONPATH=path)
+    for step in ("is elected leader", "killed the leader", "checked"):
+        demo.wait_until(lambda shown, step=step: step in shown)
+    assert demo.wait() == 1, demo.shown
+    assert "Invoice number 3 was used" in demo.shown
+    assert "no number was repeated" not in demo.shown
+    assert list(workdir.iterdir()) == []
 
 
 @pytest.mark.slow
-def test_keep_runs_on_a_terminal_until_ctrl_c(workdir: Path, terminal: StartTerminal) -> None:
-    """With `--keep`, the demo continues after its last step, until the user presses Ctrl-C."""
-    program = (sys.executable, "-c", SHORT_PAUSES)
-    demo = terminal("demo", "--keep", program=program, TMPDIR=str(workdir), COLUMNS="100", LINES="30")
-    for step in ("is the leader in term", "killed the leader", "has caught up", "running until Ctrl-C"):
+def test_keep_runs_until_ctrl_c_despite_a_long_tmpdir(workdir: Path, terminal: StartTerminal) -> None:
+    (long := workdir / ("x" * 100)).mkdir()
+    demo = terminal("demo", "--keep", program=(sys.executable, "-c", SHORT_PAUSES), TMPDIR=str(long))
+    for step in ("is elected leader", "killed the leader", "running until Ctrl-C"):
         demo.wait_until(lambda shown, step=step: step in shown)
+    addresses = re.findall(r"metrics at (\S+) and the dashboard at (\S+)", demo.shown)
+    assert len(addresses) == 3
+    for metrics, dashboard in addresses:
+        until(lambda url=metrics: "coord_election_has_leader" in fetch(url), "the metrics are served")
+        until(lambda url=dashboard: "<html" in fetch(url), "the dashboard is served")
     demo.press(CTRL_C)
-    assert demo.wait() == 0, demo.shown[-2000:]
-    assert "\x1b[?25l" in demo.shown
-    # The cursor is visible at the end.
-    assert demo.shown.rindex("\x1b[?25h") > demo.shown.rindex("\x1b[?25l")
-    assert "checking once more" in demo.shown
-    assert "none lost" in demo.shown
-    assert leftovers(workdir) == []
+    assert demo.wait() == 0, demo.shown
+    assert "all three replicas match" in demo.shown.partition("checking once more")[2]
+    assert list(long.iterdir()) == []
+    assert not Path(re.search(r"data in (\S+)", demo.shown)[1]).exists()
 
 
-def leftovers(workdir: Path) -> list[Path]:
-    """Without /proc, all of a user's processes share a directory of lock files, which outlives them."""
-    shared = [] if Path("/proc/self").exists() else list(workdir.glob("coord-alive*"))
-    return [path for path in workdir.iterdir() if path not in shared]
-
-
-def member_pids(workdir: Path) -> list[int]:
+def worker_pids(workdir: Path) -> list[int]:
     """Return the ids of the processes whose command line contains `workdir`."""
     found = []
     for entry in Path("/proc").iterdir():
@@ -89,25 +136,33 @@ def member_pids(workdir: Path) -> list[int]:
 
 def wait_until_gone(workdir: Path) -> None:
     until(
-        lambda: not member_pids(workdir) and not leftovers(workdir),
-        "the members have exited and their files are deleted",
+        lambda: not worker_pids(workdir) and not any(workdir.iterdir()),
+        "the workers have exited and their files are deleted",
     )
 
 
 def test_sigterm_leaves_nothing_behind(workdir: Path) -> None:
     demo = Process("demo", TMPDIR=str(workdir))
-    demo.wait_for("is the leader in term")
+    demo.wait_for("is elected leader")
     assert demo.end(signal.SIGTERM) == 130
     assert "Traceback" not in demo.errors
-    assert leftovers(workdir) == []
+    assert list(workdir.iterdir()) == []
     wait_until_gone(workdir)
 
 
-def test_members_exit_and_clean_up_after_sigkill(workdir: Path) -> None:
+def test_workers_exit_and_clean_up_after_sigkill(workdir: Path) -> None:
     demo = Process("demo", TMPDIR=str(workdir))
-    demo.wait_for("is the leader in term")
+    demo.wait_for("is elected leader")
     if Path("/proc/self").exists():
-        assert len(member_pids(workdir)) == 3
+        assert len(worker_pids(workdir)) == 3
+    demo.end(signal.SIGKILL)
+    wait_until_gone(workdir)
+
+
+@pytest.mark.slow
+def test_the_files_of_the_killed_leader_are_removed_after_sigkill(workdir: Path) -> None:
+    demo = Process("demo", "--keep", TMPDIR=str(workdir))
+    demo.wait_for("killed the leader")
     demo.end(signal.SIGKILL)
     wait_until_gone(workdir)
 
@@ -115,31 +170,29 @@ def test_members_exit_and_clean_up_after_sigkill(workdir: Path) -> None:
 def test_each_step_has_its_own_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     now = 0.0
 
-    def process_reports(seconds: float) -> None:
+    def sleep(seconds: float) -> None:
         nonlocal now
         now += LIMIT_SECONDS / 4
 
-    monkeypatch.setattr("coord.cli.demo.command.clock", lambda: now)
-    group = SimpleNamespace(counts=dict.fromkeys("abc", 0), status=lambda name: None, process_reports=process_reports)
-    demo = Demo(mock.Mock(), group, "")
+    monkeypatch.setattr("coord.cli.demo.story.clock", lambda: now)
+    monkeypatch.setattr("coord.cli.demo.story.time", SimpleNamespace(sleep=sleep))
+    story = Story(SimpleNamespace(new_entries=list))
     for step in range(1, 5):
-        demo._until(lambda step=step: now >= step * LIMIT_SECONDS / 2, "too slow")
+        story._until(lambda step=step: now >= step * LIMIT_SECONDS / 2, "too slow")
     with pytest.raises(CommandError, match="nothing happened within 60 s"):
-        demo._until(lambda: False, "nothing happened")
+        story._until(lambda: False, "nothing happened")
 
 
-def test_a_missing_write_would_be_noticed() -> None:
-    written = {"a": {"demo/a/0001": 1, "demo/a/0002": 2}, "b": {"demo/b/0001": 1}}
-    whole = {"demo/a/0001": 1, "demo/a/0002": 2, "demo/b/0001": 1, "demo/b/0002": 2}
-    assert missing_writes(written, {"a": whole, "b": whole}) == []
-    # A later write has overwritten the key. It does not matter whether that write was acknowledged.
-    assert missing_writes(written, {"a": {**whole, "demo/a/0001": 1 + SLOTS}}) == []
-    lacking = {key: value for key, value in whole.items() if key != "demo/b/0001"}
-    assert missing_writes(written, {"a": whole, "b": lacking}) == [
-        "b is missing 1 acknowledged writes, including demo/b/0001"
-    ]
-    assert missing_writes(written, {"a": {**whole, "demo/a/0002": 1}}) != []
-
-
-def test_a_worker_uses_a_bounded_number_of_keys() -> None:
-    assert len({key_of("a", number) for number in range(5 * SLOTS)}) == SLOTS
+def test_half_a_line_of_a_journal_is_left_unread(tmp_path: Path) -> None:
+    path = tmp_path / "journal"
+    writer = Writer(path, "a")
+    writer.write("invoice", number=1)
+    writer.write("invoice", number=2)
+    writer.close()
+    whole = path.read_bytes()
+    reader = Reader(path)
+    path.write_bytes(whole[:-5])
+    assert [entry.number for entry in reader.read()] == [1]
+    assert reader.read() == []
+    path.write_bytes(whole)
+    assert [entry.number for entry in reader.read()] == [2]

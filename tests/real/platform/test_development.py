@@ -131,7 +131,7 @@ with coord.open(data_dir="shared") as other, other.lock("a"), coord.open(data_di
 
 def test_the_demo(project: Path) -> None:
     output = run(project, *COORD, "demo")
-    assert "none lost" in output
+    assert "all three replicas match" in output
     assert not Path(re.search("data in (.*)", output)[1]).exists()
 
 

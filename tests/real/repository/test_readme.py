@@ -25,7 +25,7 @@ def test_the_first_example_in_two_terminals(tmp_path: Path) -> None:
     """Run the example from a file, and pasted into an interpreter, where a blank line ends a block."""
     readme = README.replace("9464", str(free_port()))
     (tmp_path / "main.py").write_text(blocks(readme)[0])
-    curl, *shown = blocks(readme, "console")[0].splitlines()
+    curl, *shown = blocks(readme, "console")[1].splitlines()
     url, pattern = re.fullmatch(r"\$ curl -s (\S+) \| grep '(.+)'", curl).groups()
     variables = {**shell_variables(tmp_path), "PYTHONSTARTUP": "", "PYTHONUNBUFFERED": "1"}
     logs = [tmp_path / "saved", tmp_path / "pasted"]

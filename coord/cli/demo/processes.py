@@ -39,6 +39,8 @@ class Workers:
                 stdin=subprocess.PIPE,
                 stdout=subprocess.DEVNULL,
                 stderr=log,
+                # `-m` imports from the current directory, which may be a clone that differs from the installed package.
+                cwd=self._directory,
                 env=worker_environment(self._directory),
                 # Only the parent should receive Ctrl-C. It then stops the workers.
                 **WITHOUT_TERMINAL,

@@ -140,8 +140,10 @@ def main(name: str, journal_path: str, *names: str) -> None:
         except Exception as error:
             journal.write("failed", text=repr(error))
             sys.stdin.read()  # the demo needs its files until it has read this entry
-    # Windows cannot delete the open file behind stderr. Each worker removes all files, because another may be dead.
+    # Windows can delete neither the current directory nor the open file behind stderr.
+    os.chdir(directory.parent)
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stderr.fileno())
+    # Each worker removes all files, because another may be dead.
     shutil.rmtree(directory, ignore_errors=True)
 
 

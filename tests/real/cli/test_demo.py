@@ -16,7 +16,7 @@ import pytest
 from coord._backends.control.errors import CommandError
 from coord._platform import variables
 from coord.cli.demo.journal import Reader, Writer
-from coord.cli.demo.processes import worker_environment
+from coord.cli.demo.processes import Workers, worker_environment
 from coord.cli.demo.story import LIMIT_SECONDS, Story
 from real.cli.examples import examples, matches_page
 from real.cli.terminal import CTRL_C, StartTerminal
@@ -90,6 +90,20 @@ def test_workers_inherit_no_setting(monkeypatch: pytest.MonkeyPatch, tmp_path: P
     for name in (*names, "UNRELATED"):
         monkeypatch.setenv(name, "1")
     assert worker_environment(tmp_path).keys() & {*names, "UNRELATED"} == {"UNRELATED"}
+
+
+def test_workers_import_nothing_from_the_current_directory(
+    workdir: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "coord.py").write_text("raise SystemExit('imported from the current directory')")
+    monkeypatch.chdir(tmp_path)
+    (directory := workdir / "demo").mkdir()
+    workers = Workers(directory)
+    workers.start("a")
+    try:
+        until(workers.new_entries, "the worker has started")
+    finally:
+        workers.end()
 
 
 def test_a_planted_fault_gives_a_nonzero_exit_code(workdir: Path, tmp_path: Path, terminal: StartTerminal) -> None:

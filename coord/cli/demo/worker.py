@@ -52,7 +52,8 @@ class Worker:
             with here.config.transaction() as change:
                 change.require(hold)  # rejects the write of a worker that has lost the lock
                 change.put("invoices/last", number)
-            journal.write("invoice", token=hold.token, number=number, text=self._currency)
+            # The time is read before the currency, so that no invoice after a flag's entry has the old currency.
+            journal.write("invoice", at=clock(), token=hold.token, number=number, text=self._currency)
             self._work(hold)
 
         self._write_invoice = write_invoice

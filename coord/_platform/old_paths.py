@@ -57,6 +57,8 @@ MOVED = {
     "calls": "_features.calls",
     "calls.lifecycle": "_process.coordinators.lifecycle",
     "cli.control": "cli.flags",
+    "cli.demo.member": "cli.demo.worker",
+    "cli.demo.screen": "cli.demo.story",
     "cli.json_values": "_features.config.json_values",
     "cli.remote": "cli.connection.in_process",
     "control": "_backends.control",

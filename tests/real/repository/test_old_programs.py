@@ -24,7 +24,7 @@ for old, new in [*MOVED.items(), ("api.cluster", "_features.cluster")]:
         f"from {package} import {name} as found",
         f"from coord.{old} import __name__ as name; found = sys.modules[name]",
         # No release loaded the command's modules without an import, and only pickles name private paths.
-        f"import coord.{old} as found" if package in ("coord.cli", "coord._features") else f"found = coord.{old}",
+        f"import coord.{old} as found" if old.startswith(("cli.", "_features.")) else f"found = coord.{old}",
     ):
         if not os.fork():  # so that one form cannot load the module for the next
             exec(form)

@@ -217,7 +217,8 @@ class ConfigMap(MutableMapping[str, Any]):
         ephemeral: delete the key when this coordinator's session ends.
         ttl: delete the key after at least this many seconds. A put without `ttl` clears an earlier TTL. On one host,
             the time runs only while a process is using the group, so a key does not expire between two scripts. With
-            several members, it runs only while the group has a leader.
+            several members, it runs only while the group has a leader. On PostgreSQL and etcd, it also runs while no
+            process does.
 
         Raises Conflict if the key is ephemeral and belongs to another live session.
         """

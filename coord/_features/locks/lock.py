@@ -214,8 +214,8 @@ class Lock:
 
         On PostgreSQL, a single try waits in two cases, so that short scripts can get the lock. If the holder has not
         renewed its session for more than its `session_ttl`, as when it died while no other process was running, the
-        call waits up to another `session_ttl` to confirm that. A process that started after a restart of PostgreSQL
-        also waits for the delay that follows the restart. However, the call does not wait for a lease that is still
+        call waits for about the longest `session_ttl` in use to confirm that. A process that started after a restart
+        of PostgreSQL also waits for the delay that follows it. The call does not wait for a lease that is still
         valid, or for a lock-delay. It therefore returns None if a process is killed and quickly restarted in a new
         container, where it cannot prove its predecessor's exit. To wait for such a holder, use a blocking call with a
         timeout above `session_ttl` plus the lock-delay (20 s by default).

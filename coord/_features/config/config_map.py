@@ -445,8 +445,9 @@ class ConfigMap(MutableMapping[str, Any]):
         retry: if the group is unavailable, log a warning and return instead of raising `Unavailable`. The watch then
             opens when the group is back, and passes a later permanent error to `on_end`. It needs a `callback`.
 
-        In a leader or shard function, an iteration without a `timeout` ends once `stopping` is set and no change is
-        pending. It raises `ClosedError` at a stop, and `LeadershipLost` otherwise. That error is not a failure.
+        In a leader or shard function, an iteration without a `timeout` ends if `stopping` is set and the watch is
+        quiet, which takes 2 to 20 s. It raises `ClosedError` at a stop, and `LeadershipLost` otherwise. That error is
+        not a failure.
         """
         with suggesting_retry(self._caller):
             return watch_keys(

@@ -251,7 +251,7 @@ class Election:
         Iterate over the result, or pass a `callback`, which runs on the callback thread. Call `close()` on the result
         to stop. This process does not have to be a candidate.
 
-        In a leader or shard function, the iteration ends with an error once `stopping` is set, like that of a watch.
+        In a leader or shard function, a quiet iteration ends with an error after `stopping` is set, as for a watch.
         """
         loop = self._caller.running_loop()
         loop.check()

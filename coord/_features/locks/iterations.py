@@ -2,6 +2,9 @@
 
 The function cannot check `stopping` while it waits for an event. The iteration raises an error, because the code after
 a loop that ends normally may assume that its event came. Tasks need no such check, because they are cancelled.
+
+The error skips the code after the loop, so it comes only once the subscription has gone quiet. Until then, the loop may
+still end by itself: at its next regular event, at an awaited reply, or because another thread closes the subscription.
 """
 
 from __future__ import annotations
@@ -13,10 +16,15 @@ from functools import partial
 
 from coord._features.calls.caller import Caller
 from coord._features.locks.closing import wait_for_update
+from coord._features.running import lost_terms
 from coord._features.running.enclosing import RunningWork, WorkHold, enclosing_works, shortening_works
 from coord._features.running.reports import report_stopping
 from coord._platform.threads import Waitable, wake
 from coord.errors import ClosedError, CoordError, ErrorKind, LeadershipLost, with_kind
+
+#: Seconds without an event after which a subscription counts as quiet. One with slow events gets twice as long, which
+#: is the default grace period of a stop.
+QUIET_SECONDS = 10.0
 
 
 class Iteration:
@@ -26,6 +34,7 @@ class Iteration:
         self._caller = caller
         #: The holds whose work already had to stop. The subscription belongs to their cleanup, which may wait.
         self._exempt = [hold for work in enclosing_works() if (hold := work.hold) and _must_stop(work, hold)]
+        self._has_slow_events = False
 
     def wait(self, waits: Waitable, is_ready: Callable[[], bool], seconds: float | None) -> object:
         """Wait like `wait_for_update`. Without a timeout, also raise an error if an enclosing function must stop."""
@@ -36,21 +45,29 @@ class Iteration:
             for work in works
             if (hold := work.own_hold()) and hold not in self._exempt and work.thread not in hold.losses.threads
         }
+        if not holds:
+            return wait_for_update(self._caller, waits, is_ready, seconds)
 
-        def is_over() -> bool:
-            # The signal is read first, so that a change which has preceded it is still delivered.
-            stopped = [hold for work, hold in holds.items() if _must_stop(work, hold)]
-            if is_ready():
-                return True
-            if stopped:
-                report_stopping(stopped[0])
-                raise with_kind(ErrorKind.ITERATION_STOPPED, _error_of(stopped[0]))
-            return False
+        def find_stopped() -> RunningWork | None:
+            return next((work for work, hold in holds.items() if _must_stop(work, hold)), None)
 
+        clock = self._caller.running_loop().clock
+        started = clock()
         with ExitStack() as stack:
             for hold in holds.values():
                 stack.enter_context(hold.stopping.listening(partial(wake, waits)))
-            return wait_for_update(self._caller, waits, is_over, seconds)
+            is_over = wait_for_update(self._caller, waits, lambda: is_ready() or find_stopped() is not None, None)
+        if (work := find_stopped()) is not None:
+            # Later events do not postpone the error, or a busy loop that never checks `stopping` would never end.
+            if work.interrupt_at is None:
+                quiet_seconds = QUIET_SECONDS * (2 if self._has_slow_events else 1)
+                work.interrupt_at = max(started + quiet_seconds, clock() + lost_terms.GRACE_SECONDS)
+            wait_for_update(self._caller, waits, is_ready, max(0.0, work.interrupt_at - clock()))
+            if not is_ready():
+                report_stopping(holds[work])
+                raise with_kind(ErrorKind.ITERATION_STOPPED, _error_of(holds[work]))
+        self._has_slow_events |= clock() - started > QUIET_SECONDS / 2
+        return is_over
 
 
 def _must_stop(work: RunningWork, hold: WorkHold) -> bool:

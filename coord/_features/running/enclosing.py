@@ -85,6 +85,8 @@ class RunningWork:
     thread: int
     #: The id of the exception that the function's caller is handling, or of None.
     outer_error: int
+    #: When the function's iteration over a watch is interrupted, once it has waited for one while it had to stop.
+    interrupt_at: float | None = None
 
     @property
     def current_hold(self) -> WorkHold | None:

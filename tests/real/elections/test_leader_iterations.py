@@ -10,8 +10,10 @@ import pytest
 import coord
 from coord._features.calls.caller import caller_of
 from coord._features.calls.revocation import revoke
+from coord._features.locks import iterations
 from coord._features.locks.hold_state import request_of
 from coord._features.recipes.shards import planner
+from coord._features.running import lost_terms
 from coord._platform import logs
 from coord.aio.bridge import spawn
 from support.node_group import STEADY
@@ -21,6 +23,8 @@ from support.waiting import MAX_WAIT, until
 @pytest.fixture
 def here(monkeypatch):
     monkeypatch.setattr(planner, "_STABLE_SECONDS", 0.0)  # assigns the shard without waiting for more workers
+    monkeypatch.setattr(iterations, "QUIET_SECONDS", 0.0)
+    monkeypatch.setattr(lost_terms, "GRACE_SECONDS", 0.01)
     with coord.Node(options=STEADY, registry=None) as here:
         yield here
 

@@ -42,3 +42,61 @@ def test_a_partition_ends_the_iteration_of_a_leader():
 
         with pytest.raises(SystemExit):
             here.election("leader").run(work)
+
+
+def run_until_resigned(loop, *, events_at, resigns_at):
+    """Call `loop` with a watch in a leader function. Return the result of `run`, and the seconds until its end."""
+    with Group(members=1, virtual=True) as group:
+        here = group.leader()
+        election = here.election("leader")
+        seconds = []
+
+        def work(leadership):
+            started = group.now
+            for second in events_at:
+                group.after(second, here.config.put_async, "tick", second)
+            group.after(resigns_at, election.resign)
+            try:
+                with here.config.watch("tick") as events:
+                    return loop(leadership, events)
+            finally:
+                seconds.append(group.now - started)
+
+        return election.run(work), *seconds
+
+
+def check_stopping_at_each_event(leadership, events):
+    for _ in events:
+        if leadership.stopping.is_set():
+            break
+    return "flushed"
+
+
+@pytest.mark.parametrize("period", [1, 5, 9, 10, 15, 19])
+def test_a_loop_with_regular_events_ends_by_itself(period):
+    ticks = [period, 2 * period, 3 * period]
+    result, seconds = run_until_resigned(check_stopping_at_each_event, events_at=ticks, resigns_at=2 * period + 0.5)
+    assert result == "flushed"
+    assert seconds == pytest.approx(3 * period, abs=0.3)
+
+
+def test_a_wait_for_a_reply_gets_the_reply():
+    result, _ = run_until_resigned(lambda leadership, events: next(events).value, events_at=[9], resigns_at=1)
+    assert result == 9
+
+
+@pytest.mark.parametrize(
+    ("events_at", "resigns_at", "ends_at"),
+    [
+        pytest.param([], 1, 10, id="new"),
+        pytest.param([], 60, 62, id="idle"),
+        pytest.param([30], 31, 50, id="slow"),
+        pytest.param(range(1, 30, 2), 3.5, 13, id="busy"),
+    ],
+)
+def test_a_loop_that_never_checks_stopping_is_interrupted(events_at, resigns_at, ends_at):
+    result, seconds = run_until_resigned(
+        lambda leadership, events: list(events), events_at=events_at, resigns_at=resigns_at
+    )
+    assert result is None
+    assert seconds == pytest.approx(ends_at, abs=0.3)

@@ -302,7 +302,8 @@ class Candidate(Owner):
     def _carry_over(self, forked: bool) -> None:
         campaigns = self._survives_restart
         if forked:
-            campaigns = self.campaign.is_wanted and self._call is None  # `run` and `lead` belong to the parent
+            # `run`, `lead` and `leader_only` campaign for calls, which the child may never make.
+            campaigns = self.campaign.is_wanted and self._call is None and self.origin is not Origin.LEADER_ONLY
             self.campaign.forget_parent()
             self.hooks.forget_threads()
             self._call = None

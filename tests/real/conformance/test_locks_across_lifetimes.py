@@ -5,6 +5,8 @@ from __future__ import annotations
 import pytest
 
 import coord
+from coord._features.calls.caller import caller_of
+from coord._records.names import election_lock
 from support.waiting import MAX_WAIT, until
 
 
@@ -37,6 +39,19 @@ def test_a_child_that_is_forked_inside_a_block_has_its_own_holds(here, prefix, f
     assert not own.held()
     assert not inherited.held()
     assert len(module.lock.describe().holders) == 1
+
+
+@pytest.mark.only_on("fork")
+def test_a_child_campaigns_for_leader_only_from_its_own_first_call(here, prefix, fork):
+    module = Module(here, prefix)
+    until(lambda: module.leader_only("eu"), "to lead")
+    fork()
+    assert module.locked(7)  # a request for the election's lock would have come first
+    view = caller_of(here).view
+    name = election_lock(prefix + "leader")
+    assert not view.lock(name).queue
+    assert module.leader_only("eu") is None
+    until(lambda: view.lock(name).queue, "the child's campaign")
 
 
 @pytest.mark.only_on("open")

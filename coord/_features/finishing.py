@@ -14,6 +14,7 @@ from coord._features.jobs.timer import TIMER
 from coord._features.locks import closing
 from coord._features.recipes.shards.worker import WORKERS
 from coord._platform.logs import Log
+from coord._process.exit_threads import has_children
 from coord._process.shutdown import STOP_SECONDS, grace_seconds
 from coord._records.names import job_of_lock, shown_job
 
@@ -21,6 +22,8 @@ _log = Log("coord.jobs")
 
 #: Seconds for closing after the work has used up an explicit timeout. A member needs them to leave its group.
 _CLOSE_SECONDS = 1.0
+#: Seconds for which an ordinary exit may wait for child processes. This is the grace period of gunicorn and Kubernetes.
+_CHILDREN_SECONDS = 30.0
 #: When `finish` was first called. A later `stop` continues that grace period.
 _STARTED_AT: CallerVar[float | None] = CallerVar(lambda: None, per_run=True)
 #: The candidates that were closed for the stop, each with its term.
@@ -39,10 +42,23 @@ def draining(caller: Caller) -> Iterator[Callable[[float], None]]:
     jobs = caller.jobs
     try:
         _signal_work(caller, keep_idle=True)
+        _warn_if_children_keep_running(caller)
         yield partial(_await_drained, caller)
     finally:
         with jobs.condition:
             jobs.stopping = _IS_FINISHING.get(caller)
+
+
+def _warn_if_children_keep_running(caller: Caller) -> None:
+    """Warn later if the process is a supervisor whose main thread has only started its children, as in django-q."""
+    had_work = TIMER.get(caller) is not None or WORKERS.get(caller) or _CLOSING.get(caller)
+    if had_work and caller.serving.active and has_children():
+        loop = caller.running_loop()
+        message = (
+            "%s no longer runs its schedules, leader hooks and shard functions, because its main thread has ended. The "
+            "process is only waiting for its child processes. To keep the work running, join them in the main thread."
+        )
+        loop.later(_CHILDREN_SECONDS, partial(_log.warning, message, loop.name))
 
 
 def _await_drained(caller: Caller, timeout: float) -> None:

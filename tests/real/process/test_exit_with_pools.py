@@ -431,3 +431,37 @@ multiprocessing.get_logger()  # moves the handler that joins all children to the
 print(idle.submit(abs, -1).result())
 """
     assert output(tmp_path, program) == "1"
+
+
+@needs_threads_at_exit
+@pytest.mark.parametrize(
+    ("work", "is_warned"),
+    [
+        ("here.schedule('report', '@yearly', immediately=True)(lambda: started.set()); started.wait()", True),
+        ("here.on_leader(lambda leadership: started.set() or leadership.stopping.wait()); started.wait()", True),
+        ("here.config['key'] = 1", False),
+    ],
+    ids=["schedule", "leader", "no work"],
+)
+def test_a_supervisor_whose_main_thread_has_ended_warns_that_its_work_has_stopped(tmp_path, work, is_warned):
+    program = f"""
+import logging
+from coord._features import finishing
+from coord._platform import logs
+finishing._CHILDREN_SECONDS = 0.0
+logging.basicConfig(stream=sys.stdout)
+context = multiprocessing.get_context("fork")
+may_end = context.Event()
+context.Process(target=may_end.wait).start()
+here = connect()
+{work}
+
+@atexit.register
+def end_child():
+    is_due = threading.Event()
+    here._caller.loop.later(0.01, is_due.set)
+    is_due.wait()
+    logs.flush(60)
+    may_end.set()
+"""
+    assert ("join them in the main thread" in output(tmp_path, program)) == is_warned

@@ -38,6 +38,7 @@ def add_parser(subparsers: Subparsers) -> None:
 
 
 def demo(args: argparse.Namespace) -> int:
+    handlers = {number: signal.getsignal(number) for number in (signal.SIGINT, *TERMINATION)}
     # SIGTERM must also stop the workers, so handle it like Ctrl-C.
     for number in TERMINATION:
         signal.signal(number, signal.default_int_handler)
@@ -48,10 +49,12 @@ def demo(args: argparse.Namespace) -> int:
         return OK if Story(workers).run(keep=args.keep) else FAILED
     finally:
         # A second Ctrl-C must not interrupt the cleanup, which takes a few seconds at most.
-        for number in (signal.SIGINT, *TERMINATION):
+        for number in handlers:
             signal.signal(number, signal.SIG_IGN)
         workers.end()
         shutil.rmtree(directory, ignore_errors=True)
+        for number, handler in handlers.items():
+            signal.signal(number, signal.SIG_DFL if handler is None else handler)
 
 
 def _make_directory() -> str:

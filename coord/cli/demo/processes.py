@@ -95,8 +95,9 @@ def worker_environment(directory: Path) -> dict[str, str]:
     ignored = (variables.PREFIX, "PROMETHEUS_MULTIPROC_DIR")
     environment = {name: value for name, value in os.environ.items() if not name.upper().startswith(ignored)}
     root = str(Path(os.path.abspath(__file__)).parents[3])
-    path = os.environ.get("PYTHONPATH")
-    environment["PYTHONPATH"] = f"{root}{os.pathsep}{path}" if path else root
+    # A worker runs in another directory, so relative entries would no longer lead to coord's dependencies.
+    entries = filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))
+    environment["PYTHONPATH"] = os.pathsep.join([root, *map(os.path.abspath, entries)])
     # On macOS and Windows, a killed worker would otherwise leave a lock file outside the demo's directory.
     environment["TMPDIR"] = str(directory)
     return environment

@@ -15,6 +15,7 @@ import pytest
 
 from coord._backends.control.errors import CommandError
 from coord._platform import variables
+from coord.cli.demo.command import demo
 from coord.cli.demo.journal import Reader, Writer
 from coord.cli.demo.processes import Workers, worker_environment
 from coord.cli.demo.story import LIMIT_SECONDS, Story
@@ -90,6 +91,19 @@ def test_workers_inherit_no_setting(monkeypatch: pytest.MonkeyPatch, tmp_path: P
     for name in (*names, "UNRELATED"):
         monkeypatch.setenv(name, "1")
     assert worker_environment(tmp_path).keys() & {*names, "UNRELATED"} == {"UNRELATED"}
+
+
+def test_a_relative_pythonpath_keeps_its_meaning(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("PYTHONPATH", "deps")
+    assert str(tmp_path / "deps") in worker_environment(tmp_path / "demo")["PYTHONPATH"].split(os.pathsep)
+
+
+def test_the_signal_handlers_of_the_caller_are_restored(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Story, "run", lambda story, keep: True)
+    handlers = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)}
+    assert demo(SimpleNamespace(keep=False)) == 0
+    assert {number: signal.getsignal(number) for number in handlers} == handlers
 
 
 def test_workers_import_nothing_from_the_current_directory(

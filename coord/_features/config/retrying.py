@@ -93,7 +93,8 @@ class Retry(Generic[C]):
         """Start retrying after the first attempt has raised `error`. Does not block."""
         caller = self._caller
         message = "%s: %s is not open yet. Do not repeat the call, because it opens when the group is back. Cause: %s"
-        _log.warning(message, caller.name, self._subject, error)
+        # An error's later sentences have its remedy, which is usually to repeat the call.
+        _log.warning(message, caller.name, self._subject, str(error).partition(". ")[0])
         _LATEST.set(caller, (self, copy_error(error)))
         caller.register(self)
         caller.when_started(self._on_started, self._subject)

@@ -96,7 +96,8 @@ def test_the_watch_opens_when_the_group_is_back(outage, caplog, form, retry):
 
     use(outage, form, then, retry=retry)
     logs.flush(MAX_WAIT)
-    assert caplog.text.count("the watch on 'flags/' is not open yet") == 1
+    (warning,) = [message for message in caplog.messages if "the watch on 'flags/' is not open yet" in message]
+    assert ". " not in warning.partition("Cause: ")[2], "the error's remedy contradicts that of the warning"
 
 
 @RETRYING

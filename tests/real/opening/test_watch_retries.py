@@ -96,8 +96,7 @@ def test_the_watch_opens_when_the_group_is_back(outage, caplog, form, retry):
 
     use(outage, form, then, retry=retry)
     logs.flush(MAX_WAIT)
-    (warning,) = [message for message in caplog.messages if "the watch on 'flags/' is not open yet" in message]
-    assert ". " not in warning.partition("Cause: ")[2], "the error's remedy contradicts that of the warning"
+    assert caplog.text.count("the watch on 'flags/' is not open yet") == 1
 
 
 @RETRYING

@@ -6,7 +6,9 @@ import pytest
 
 import coord
 from coord._features.calls.local_view import LocalView
+from coord._platform import logs
 from coord.testing import Group
+from support.waiting import MAX_WAIT
 
 pytestmark = pytest.mark.quick
 
@@ -26,6 +28,15 @@ def test_a_watch_retries_until_it_opens_or_its_member_stops(is_stopped):
         group.run(5)
         assert [event.key for event in events] == ([] if is_stopped else ["flag"])
         assert [type(error) for error in ends] == ([coord.ClosedError] if is_stopped else [])
+
+
+def test_the_warning_of_a_retried_watch_omits_the_advice_to_repeat_the_call(caplog):
+    error = coord.Unavailable("The member is loading. Retry later.")
+    with Group(members=1, virtual=True) as group, mock.patch.object(LocalView, "watch", side_effect=error):
+        group.leader().config.watch("flag", callback=print, retry=True)
+    logs.flush(MAX_WAIT)
+    assert "Cause: The member is loading" in caplog.text
+    assert "Retry later" not in caplog.text
 
 
 def test_a_partition_ends_the_iteration_of_a_leader():

@@ -93,7 +93,9 @@ class Database:
 
     def _commit(self, **tables: tuple) -> None:
         self.tables = replace(self.tables, **tables)
-        self._commits.append((self.timeline.now, self.tables))
+        # A copy from the middle of a restore lacks a table, so no worker could start on it.
+        if not self.is_restoring:
+            self._commits.append((self.timeline.now, self.tables))
 
     # -- faults
 
@@ -112,7 +114,7 @@ class Database:
         self.tables, self.is_intact, self.is_restoring = Tables(), False, True
         self.timeline.after(seconds / 2, self._load, copy, "log" if log_first else "snapshot")
         self.timeline.after(seconds, self._load, copy, "snapshot" if log_first else "log")
-        self.timeline.after(seconds, setattr, self, "is_restoring", False)
+        self.timeline.after(seconds, self._finish_restore)
 
     def drop_schema(self) -> None:
         """Delete the tables, and restart cleanly. The next new process creates an empty group."""
@@ -126,6 +128,10 @@ class Database:
             self.tables, self.is_intact = replace(self.tables, log=copy.log, lineage=copy.lineage), False
         else:
             self.tables = replace(self.tables, snapshot=tuple(sorted({*self.tables.snapshot, *copy.snapshot})))
+
+    def _finish_restore(self) -> None:
+        self.is_restoring = False
+        self._commit()
 
     def _rewind(self, seconds: float) -> Tables:
         # The group's first row is always kept, because running processes wait for an operator if the log is empty.

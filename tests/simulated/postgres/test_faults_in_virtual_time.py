@@ -25,6 +25,11 @@ def test_random_faults(number):
     run_seed(SEEDS[number])
 
 
+@pytest.mark.slow
+def test_a_restore_of_a_copy_from_during_an_earlier_restore():
+    RandomRun(553851837).run()
+
+
 def test_the_same_seed_gives_the_same_trace():
     first, second = [], []
     for lines in (first, second):

@@ -119,7 +119,7 @@ class Bridge:
     async def request(self, function: Callable[..., T], timeout: float | timedelta | None, pool: str = _CALLS) -> T:
         """Run `function(timeout=timeout)` on a pool thread. Waiting for a free thread counts towards the timeout."""
         seconds, started_at = self.caller.default_timeout if timeout is None else in_seconds(timeout), clock()
-        if not isinstance(seconds, int | float) or not 0 <= seconds < float("inf"):
+        if not isinstance(seconds, int | float) or isinstance(seconds, bool) or not 0 <= seconds < float("inf"):
             return await self.call(function, timeout=timeout)
         if self.caller.lifecycle.retries_start_within(seconds) and len(self._starting) < THREADS:
             # A pool thread cannot be cancelled, and would block the process's exit until the timeout.

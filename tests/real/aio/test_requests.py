@@ -86,3 +86,15 @@ def test_a_write_keeps_its_timeout_while_all_threads_are_busy(monkeypatch):
             await asyncio.gather(busy, asyncio.wrap_future(first))
 
     run(main())
+
+
+@pytest.mark.parametrize("timeout", [True, False, -1, float("nan"), "1"])
+def test_a_call_that_has_queued_rejects_an_invalid_timeout(timeout, monkeypatch):
+    monkeypatch.setattr(bridge, "_QUEUED_SECONDS", 0.0)
+
+    async def main():
+        async with one() as here:
+            with pytest.raises(ValueError, match="timeout"):
+                await here.config.get("k", max_age=MAX_WAIT, timeout=timeout)
+
+    run(main())

@@ -20,6 +20,7 @@ from coord._client.lease import JEOPARDY, Lease
 from coord._client.lease import SUSPENDED as LEASE_SUSPENDED
 from coord._client.lock_request import GRANTED, HELD, OVER, WAITING, LockRequest
 from coord._client.loop import Loop
+from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.commands import PRIORITY_MAX
 from coord._features.elections.leadership import SUSPENDED, Leadership, calls_of, may_work
 from coord._features.elections.stuck import StuckWork
@@ -432,7 +433,7 @@ class Campaign:
         if term.has_met_outage and request.state == HELD and self.is_active and not term.has_failed:
             self._succeed_itself(term, request)
         else:
-            term.loop.engine.requests.lapse(request)
+            self._give_up(term)
             self._on_lock_gone(term)
 
     def _succeed_itself(self, term: Term, request: LockRequest) -> None:
@@ -442,9 +443,23 @@ class Campaign:
         whose host is still away, and then wait for that session and the lock-delay.
         """
         self._on_lock_gone(term, boost=1)
-        term.loop.engine.requests.lapse(request)
+        self._give_up(term)
         if self.term is not None:
             self._end_boost(self.term, request)
+
+    def _give_up(self, term: Term, since: float | None = None) -> None:
+        """Give up the lock of a lost term when its `leader_only` calls have ended, or the lock-delay has passed.
+
+        The group applies no lock-delay to a lock that is given up, so a successor would start beside those calls.
+        """
+        loop = term.loop
+        request = request_of(term.leadership)
+        since = loop.clock() if since is None else since
+        is_delayed = loop.clock() < since + request.delay / NANOSECONDS
+        if is_delayed and request.state == HELD and calls_of(term.leadership):
+            loop.later(_CALLS_SECONDS, partial(self.run_locked, self._give_up, term, since))
+        else:
+            loop.engine.requests.lapse(request)
 
     def _end_boost(self, term: Term, former: LockRequest) -> None:
         """Queue again with the ordinary priority, if the `former` hold has not passed to the request of `term`."""

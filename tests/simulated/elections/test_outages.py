@@ -79,3 +79,31 @@ def test_a_leader_that_is_unfit_or_unwilling_is_replaced(group, fault):
         elections["a"].close()
     group.heal()
     group.wait_until(lambda: elections["b"].is_leader, timeout=TTL)
+
+
+@pytest.mark.parametrize("ending", ["returns", "hangs"])
+@pytest.mark.parametrize("fault", ["unhealthy", "outage"])
+def test_a_running_leader_only_call_keeps_the_lock_delay_after_a_loss(group, fault, ending):
+    delay = 4 * TTL
+
+    @group["a"].leader_only("job", lock_delay=delay)
+    def work(leadership):
+        successor.volunteer()
+        group.run(5)
+        if fault == "outage":
+            group.partition("a", "b", "c")
+        else:
+            group["a"].session.beat(1)
+        group.wait_until(leadership.stopping.is_set, timeout=2 * TTL)
+        # The session survives, so the group itself applies no lock-delay.
+        group.heal()
+        group["a"].session.beat(100 * TTL)
+        group.run(delay - 1)
+        assert not successor.is_leader
+        if ending == "hangs":
+            group.wait_until(lambda: successor.is_leader, timeout=3)
+        return "ran"
+
+    successor = group["b"].election("job", priority=2)
+    assert work() == "ran"
+    group.wait_until(lambda: successor.is_leader, timeout=0.5)

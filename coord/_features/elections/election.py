@@ -28,6 +28,7 @@ from coord._features.elections.stuck import check_stopping, warn_if_abort_is_lat
 from coord._features.elections.term import Cause, Term
 from coord._features.locks.hold import why_not_held
 from coord._features.locks.hold_state import state_of
+from coord._features.locks.iterations import warn_if_early
 from coord._features.locks.lock import check_delay, gate_notice
 from coord._features.running.enclosing import current_run, working_under
 from coord._features.running.reports import report_leader_check, report_loss, report_loss_hook
@@ -303,6 +304,7 @@ class Election:
             raise
         except Exception as error:
             if endings.is_requested_end(error, endings.happened_in(term, self._campaign.is_wanted)):
+                warn_if_early(error, self.name)
                 return self._end_body(term, endings.RUN, None), None
             if self._end_body(term, endings.RUN, error) is Verdict.ACCEPT:
                 raise

@@ -63,6 +63,7 @@ class Form:
 
 
 _OUTAGE_ERRORS = (RetryableError, OutcomeUnknown, OwnershipError)
+_REQUESTED_ENDS = (ErrorKind.ITERATION_STOPPED, ErrorKind.ITERATION_STOPPED_EARLY)
 
 HOOK = Form(is_background=True, symptoms=_OUTAGE_ERRORS)
 SHARD = Form(is_background=True, symptoms=_OUTAGE_ERRORS)
@@ -109,7 +110,7 @@ def is_crash(error: BaseException | None, happened: Happened) -> bool:
 
 def is_requested_end(error: BaseException, happened: Happened) -> bool:
     """Return whether coord has raised `error` to end the work. That counts as a return after `stopping`."""
-    is_own = isinstance(error, CoordError) and kind_of(error) == ErrorKind.ITERATION_STOPPED
+    is_own = isinstance(error, CoordError) and kind_of(error) in _REQUESTED_ENDS
     return is_own and Happened.STOPPING in happened
 
 

@@ -19,8 +19,9 @@ from coord._features.locks.closing import wait_for_update
 from coord._features.running import lost_terms
 from coord._features.running.enclosing import RunningWork, WorkHold, enclosing_works, shortening_works
 from coord._features.running.reports import report_stopping
+from coord._features.usage import misuse
 from coord._platform.threads import Waitable, wake
-from coord.errors import ClosedError, CoordError, ErrorKind, LeadershipLost, with_kind
+from coord.errors import ClosedError, CoordError, ErrorKind, LeadershipLost, kind_of, with_kind
 
 #: Seconds without an event after which a subscription counts as quiet. One with slow events gets twice as long, which
 #: is the default grace period of a stop.
@@ -65,9 +66,27 @@ class Iteration:
             wait_for_update(self._caller, waits, is_ready, max(0.0, work.interrupt_at - clock()))
             if not is_ready():
                 report_stopping(holds[work])
-                raise with_kind(ErrorKind.ITERATION_STOPPED, _error_of(holds[work]))
+                is_early = work.interrupt_at < started + 2 * QUIET_SECONDS
+                kind = ErrorKind.ITERATION_STOPPED_EARLY if is_early else ErrorKind.ITERATION_STOPPED
+                raise with_kind(kind, _error_of(holds[work]))
         self._has_slow_events |= clock() - started > QUIET_SECONDS / 2
         return is_over
+
+
+def warn_if_early(error: BaseException, name: str) -> None:
+    """Warn if `error`, which has ended the function for `name`, interrupted a loop that might have ended by itself.
+
+    Nothing shows whether that loop was followed by cleanup, or whether its next event was about to arrive.
+    """
+    if isinstance(error, CoordError) and kind_of(error) == ErrorKind.ITERATION_STOPPED_EARLY:
+        misuse.warn(
+            "iteration",
+            "The function for %r had to stop while it waited for a watch or an observation. Its loop was ended after "
+            "less than %g s without an event, so any code after that loop did not run. If that code must run, put it "
+            "in a `finally` clause. To silence this warning, catch ClosedError and LeadershipLost around the loop.",
+            name,
+            2 * QUIET_SECONDS,
+        )
 
 
 def _must_stop(work: RunningWork, hold: WorkHold) -> bool:

@@ -14,7 +14,10 @@ from coord._features.locks import iterations
 from coord._features.locks.hold_state import request_of
 from coord._features.recipes.shards import planner
 from coord._features.running import lost_terms
+from coord._features.running.enclosing import enclosing_works
+from coord._features.usage import misuse
 from coord._platform import logs
+from coord._platform.warn_once import WarnOnce
 from coord.aio.bridge import spawn
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
@@ -108,6 +111,33 @@ def test_the_iteration_raises_an_error_that_is_not_a_failure(here, caplog, sourc
     assert election.failures == 0
     assert "interrupted" not in caplog.text
     assert not [record for record in caplog.records if record.levelno >= logging.ERROR]
+
+
+@pytest.mark.parametrize("form", ["hook", "shard"])
+def test_background_work_warns_about_an_early_interruption(here, caplog, monkeypatch, form):
+    monkeypatch.setattr(misuse, "_warned", WarnOnce())
+    monkeypatch.setattr(logs, "REPEAT_SECONDS", 0)
+    monkeypatch.setattr(iterations, "QUIET_SECONDS", MAX_WAIT)
+
+    def work(hold):
+        with here.config.watch("requests/") as events:
+            enclosing_works()[-1].interrupt_at = 0.0  # as if an earlier wait had used up the limit
+            hold.release()
+            list(events)
+
+    function = Function(work)
+    if form == "hook":
+        election = here.election("billing")
+        election.on_elected(function)
+        election.volunteer()
+    else:
+        here.shards("billing", count=1).on_assigned(function)
+    assert isinstance(function.outcome.exception(MAX_WAIT), coord.LeadershipLost)
+    here.stop()
+    logs.flush(MAX_WAIT)
+    [warning] = [record for record in caplog.records if "did not run" in record.getMessage()]
+    assert warning.levelno == logging.WARNING
+    assert "billing" in warning.getMessage()
 
 
 def test_pending_changes_are_delivered_before_the_error(here):

@@ -6,7 +6,9 @@ import pytest
 
 import coord
 from coord._features.calls.local_view import LocalView
+from coord._features.usage import misuse
 from coord._platform import logs
+from coord._platform.warn_once import WarnOnce
 from coord.testing import Group
 from support.waiting import MAX_WAIT
 
@@ -111,3 +113,29 @@ def test_a_loop_that_never_checks_stopping_is_interrupted(events_at, resigns_at,
     )
     assert result is None
     assert seconds == pytest.approx(ends_at, abs=0.3)
+
+
+def catch_the_error(leadership, events):
+    with pytest.raises(coord.LeadershipLost):
+        list(events)
+
+
+@pytest.mark.parametrize(
+    ("loop", "events_at", "resigns_at", "warns"),
+    [
+        pytest.param(check_stopping_at_each_event, [15], 1, True, id="slow first event"),
+        pytest.param(check_stopping_at_each_event, [1, 2, 17], 3, True, id="first slow event"),
+        pytest.param(check_stopping_at_each_event, [], 60, False, id="idle"),
+        pytest.param(check_stopping_at_each_event, [30], 31, False, id="full wait"),
+        pytest.param(catch_the_error, [], 1, False, id="caught"),
+    ],
+)
+def test_an_early_interruption_warns_about_skipped_cleanup(caplog, monkeypatch, loop, events_at, resigns_at, warns):
+    monkeypatch.setattr(misuse, "_warned", WarnOnce())
+    monkeypatch.setattr(logs, "REPEAT_SECONDS", 0)
+    logs.flush(MAX_WAIT)  # an earlier test may have queued the same warning
+    caplog.clear()
+    result, _ = run_until_resigned(loop, events_at=events_at, resigns_at=resigns_at)
+    assert result is None
+    logs.flush(MAX_WAIT)
+    assert ("code after that loop did not run" in caplog.text) is warns

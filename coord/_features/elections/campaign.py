@@ -115,6 +115,8 @@ class Campaign:
         self.is_wanted = False
         self.has_requested = False
         self.term: Term | None = None
+        #: An earlier term that is lost, but still has the lock for its running `leader_only` calls.
+        self.delayed_term: Term | None = None
         #: The `next_moment` at which a term last left LEADING.
         self.term_ended_at = -math.inf
         #: The group's latest rejection.
@@ -139,6 +141,7 @@ class Campaign:
             with self.condition:
                 if self.term is not None:
                     return False
+                self.delayed_term = None
                 self._error = None
                 self.refusal = None
                 self._is_backing_off = False
@@ -457,8 +460,11 @@ class Campaign:
         since = loop.clock() if since is None else since
         is_delayed = loop.clock() < since + request.delay / NANOSECONDS
         if is_delayed and request.state == HELD and calls_of(term.leadership):
+            self.delayed_term = term
             loop.later(_CALLS_SECONDS, partial(self.run_locked, self._give_up, term, since))
         else:
+            if self.delayed_term is term:
+                self.delayed_term = None
             loop.engine.requests.lapse(request)
 
     def _end_boost(self, term: Term, former: LockRequest) -> None:

@@ -294,6 +294,8 @@ class Candidate(Owner):
         if (term := self.campaign.term) is not None and (term.keeps_lock or term.state is State.CAMPAIGNING):
             term.is_at_stop = True
             keep_for_calls(self._caller, term.leadership, calls_of(term.leadership))
+        if (delayed := self.campaign.delayed_term) is not None:
+            keep_for_calls(self._caller, delayed.leadership, calls_of(delayed.leadership))
         return self._begin_resignation(Cause.CLOSE)
 
     def _ends_at_stop(self) -> bool:

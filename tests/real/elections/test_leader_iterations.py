@@ -116,7 +116,6 @@ def test_the_iteration_raises_an_error_that_is_not_a_failure(here, caplog, sourc
 @pytest.mark.parametrize("form", ["hook", "shard"])
 def test_background_work_warns_about_an_early_interruption(here, caplog, monkeypatch, form):
     monkeypatch.setattr(misuse, "_warned", WarnOnce())
-    monkeypatch.setattr(logs, "REPEAT_SECONDS", 0)
     monkeypatch.setattr(iterations, "QUIET_SECONDS", MAX_WAIT)
 
     def work(hold):
@@ -134,7 +133,6 @@ def test_background_work_warns_about_an_early_interruption(here, caplog, monkeyp
         here.shards("billing", count=1).on_assigned(function)
     assert isinstance(function.outcome.exception(MAX_WAIT), coord.LeadershipLost)
     here.stop()
-    logs.flush(MAX_WAIT)
     [warning] = [record for record in caplog.records if "did not run" in record.getMessage()]
     assert warning.levelno == logging.WARNING
     assert "billing" in warning.getMessage()

@@ -186,6 +186,28 @@ def test_a_stop_does_not_let_a_successor_overlap_a_leader_only_call(tmp_path, ca
         until(lambda: ("still running: a leader_only call" in caplog.text) is not returns)
 
 
+def test_a_stop_keeps_the_session_for_a_leader_only_call_whose_lease_ran_out(run, caplog):
+    started = threading.Event()
+    may_end = threading.Event()
+
+    async def test(here):
+        @here.sync.leader_only("leader", lock_delay=60)
+        def work():
+            suspend(here)
+            recover(here)
+            started.set()
+            return may_end.wait(MAX_WAIT)
+
+        call = asyncio.create_task(asyncio.to_thread(until, work))
+        assert await asyncio.to_thread(started.wait, MAX_WAIT)
+        await here.stop(0.2)
+        may_end.set()
+        assert await call
+
+    run(test)
+    assert "still running: a leader_only call of election 'leader'. The session is kept" in caplog.text
+
+
 def test_a_call_that_is_skipped_on_a_pool_thread_shows_the_loss_to_its_task(run):
     async def test(here):
         @here.leader_only("leader")

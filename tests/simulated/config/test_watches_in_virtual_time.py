@@ -132,10 +132,8 @@ def catch_the_error(leadership, events):
 )
 def test_an_early_interruption_warns_about_skipped_cleanup(caplog, monkeypatch, loop, events_at, resigns_at, warns):
     monkeypatch.setattr(misuse, "_warned", WarnOnce())
-    monkeypatch.setattr(logs, "REPEAT_SECONDS", 0)
     logs.flush(MAX_WAIT)  # an earlier test may have queued the same warning
     caplog.clear()
     result, _ = run_until_resigned(loop, events_at=events_at, resigns_at=resigns_at)
     assert result is None
-    logs.flush(MAX_WAIT)
     assert ("code after that loop did not run" in caplog.text) is warns

@@ -31,6 +31,9 @@ class Granted(Protocol):
 class LockLookup(Protocol):
     """Looks up the current state of a session's lock requests."""
 
+    @property
+    def has_epoch(self) -> bool: ...
+
     def hold(self, session: int, request: int) -> Granted | None: ...
 
     def waiting(self, session: int, request: int) -> object | None: ...

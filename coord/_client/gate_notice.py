@@ -14,6 +14,9 @@ from coord._records.names import WORK_PREFIXES, shown_lock
 
 _log = Log("coord.session")
 
+#: Seconds by which the first grants can follow the expected time, because the tick that opens the gate must commit.
+_GRANT_SECONDS = 1.0
+
 
 class GateNotice:
     """Tracks how long a new or recovered group will delay lock grants. Replies to lock requests report this delay."""
@@ -46,6 +49,10 @@ class GateNotice:
     def remaining(self, now: float) -> float:
         """Return the seconds for which lock grants are known to be delayed. Any thread may call this method."""
         return max(0.0, self._opens_at - now)
+
+    def opens_between(self, now: float, deadline: float) -> bool:
+        """Return whether the first grants are still to come, and are expected by `deadline`. Any thread may call it."""
+        return now - _GRANT_SECONDS < self._opens_at < deadline
 
     def text(self, now: float) -> str:
         """Return a message that explains why lock grants are delayed, or "" if they are not known to be delayed.

@@ -34,6 +34,9 @@ class ClientLocks:
     Implements part of the interface of `coord._consensus.machine.lock_table.LockTable`.
     """
 
+    #: A client is not told about the epoch, which a group sets within its first few commands.
+    has_epoch = True
+
     def __init__(self) -> None:
         self._session = 0
         self._held: dict[int, Holding] = {}

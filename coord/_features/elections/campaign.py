@@ -183,16 +183,22 @@ class Campaign:
         term.leadership.stopping.set()  # immediately, so that `Election.run` does not reuse the term
         term.loop.post(partial(self.run_locked, self._end_interrupted, term))
 
-    def is_answered(self) -> bool:
-        """Return whether the group has granted or queued the request, or no request is about to be sent."""
+    def is_answered(self, grants_by: float = -math.inf) -> bool:
+        """Return whether the group has granted or queued the request, or no request is about to be sent.
+
+        grants_by: a place in the queue is no answer while the group delays all grants, if they start before this time.
+        """
         if (term := self.term) is None:
             return not self.is_active
-        return term.state is not State.CAMPAIGNING or request_of(term.leadership).state == WAITING
+        if term.state is not State.CAMPAIGNING:
+            return True
+        is_queued = request_of(term.leadership).state == WAITING
+        return is_queued and not term.loop.engine.requests.expects_first_grants(term.loop.clock(), grants_by)
 
-    def await_answer(self, loop: Loop, seconds: float) -> None:
+    def await_answer(self, loop: Loop, seconds: float, grants_by: float = -math.inf) -> None:
         """Wait until `is_answered`, for at most `seconds`."""
         with suppress(Unavailable):
-            loop.when(lambda: self.is_answered() or None, loop.clock() + seconds)
+            loop.when(lambda: self.is_answered(grants_by) or None, loop.clock() + seconds)
 
     def enter_body(self, loop: Loop, body: Scope, seconds: float) -> Term | None:
         """Wait for a term, and make the body of `run` or `lead` one of its tasks.

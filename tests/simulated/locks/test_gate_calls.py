@@ -87,6 +87,31 @@ def test_an_application_lock_with_the_name_of_an_update_still_waits(node):
     assert node.lock("update:n").acquire(timeout=2 * WAIT)
 
 
+@pytest.mark.parametrize("has_rival", [False, True])
+def test_a_first_leader_only_call_waits_for_the_election_after_a_short_delay(group, has_rival):
+    propose(group, commands.close_gate(commands.EPOCH_MAX, 3 * NANOSECONDS, 0, True))
+    node, other = group.followers()
+    rival = other.election("job", priority=1)
+    if has_rival:
+        rival.volunteer()
+    start = group.now
+    assert node.leader_only("job")(lambda: "ran")() == (None if has_rival else "ran")
+    assert rival.is_leader is has_rival
+    assert group.now - start < 4
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_a_first_leader_only_call_waits_for_the_epoch_of_a_new_group(seed):
+    with Group(virtual=True, seed=seed) as group:
+        assert group["a"].leader_only("job")(lambda: "ran")() == "ran"
+
+
+def test_a_first_leader_only_call_does_not_wait_during_a_long_delay(group, node):
+    start = group.now
+    assert node.leader_only("job")(lambda: "ran")() is None
+    assert group.now - start < 1
+
+
 def test_an_election_says_why_it_waits(node, caplog):
     election = node.election("boss")
     with pytest.raises(coord.LockTimeout, match=NOTICE), election.lead(timeout=1):

@@ -115,8 +115,8 @@ class Campaign:
         self.is_wanted = False
         self.has_requested = False
         self.term: Term | None = None
-        #: An earlier term that is lost, but still has the lock for its running `leader_only` calls.
-        self.delayed_term: Term | None = None
+        #: The latest term that was lost. It may still have the lock for its `leader_only` calls. See `_give_up`.
+        self.lost_term: Term | None = None
         #: The `next_moment` at which a term last left LEADING.
         self.term_ended_at = -math.inf
         #: The group's latest rejection.
@@ -141,7 +141,7 @@ class Campaign:
             with self.condition:
                 if self.term is not None:
                     return False
-                self.delayed_term = None
+                self.lost_term = None
                 self._error = None
                 self.refusal = None
                 self._is_backing_off = False
@@ -186,7 +186,8 @@ class Campaign:
     def is_answered(self, grants_by: float = -math.inf) -> bool:
         """Return whether the group has granted or queued the request, or no request is about to be sent.
 
-        grants_by: a place in the queue is no answer while the group delays all grants, if they start before this time.
+        A place in the queue is no answer while a new group has no epoch, or if a delay of all grants ends before the
+        time `grants_by`.
         """
         if (term := self.term) is None:
             return not self.is_active
@@ -406,6 +407,7 @@ class Campaign:
         if not term.keeps_lock:
             self._abandon(term)  # `run_locked` may have delayed the grant until after the loss
             return
+        self.lost_term = term
         state_of(term.leadership).lose(SUSPENDED)
         if term.state is State.LEADING:
             term.has_met_outage = reason == SUSPENDED and _is_outage(term)
@@ -466,11 +468,8 @@ class Campaign:
         since = loop.clock() if since is None else since
         is_delayed = loop.clock() < since + request.delay / NANOSECONDS
         if is_delayed and request.state == HELD and calls_of(term.leadership):
-            self.delayed_term = term
             loop.later(_CALLS_SECONDS, partial(self.run_locked, self._give_up, term, since))
         else:
-            if self.delayed_term is term:
-                self.delayed_term = None
             loop.engine.requests.lapse(request)
 
     def _end_boost(self, term: Term, former: LockRequest) -> None:

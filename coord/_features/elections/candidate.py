@@ -26,7 +26,7 @@ from coord._features.elections.stand_in import StandIn
 from coord._features.elections.stuck import OnStuck, StuckWork
 from coord._features.elections.term import Cause, State, Term
 from coord._features.elections.transfers.responder import CANNOT_CAMPAIGN, IS_STOPPING, Incumbent, answer_transfers
-from coord._features.locks.closing import check_acquire, keep_for_calls
+from coord._features.locks.closing import check_acquire, keep_for_calls, keep_for_lost_calls
 from coord._features.locks.hold_state import request_of
 from coord._features.locks.lock import lock_delay
 from coord._features.running.enclosing import call_for
@@ -294,8 +294,8 @@ class Candidate(Owner):
         if (term := self.campaign.term) is not None and (term.keeps_lock or term.state is State.CAMPAIGNING):
             term.is_at_stop = True
             keep_for_calls(self._caller, term.leadership, calls_of(term.leadership))
-        if (delayed := self.campaign.delayed_term) is not None:
-            keep_for_calls(self._caller, delayed.leadership, calls_of(delayed.leadership))
+        if (lost := self.campaign.lost_term) is not None:
+            keep_for_lost_calls(self._caller, lost.leadership, calls_of(lost.leadership))
         return self._begin_resignation(Cause.CLOSE)
 
     def _ends_at_stop(self) -> bool:

@@ -186,26 +186,39 @@ def test_a_stop_does_not_let_a_successor_overlap_a_leader_only_call(tmp_path, ca
         until(lambda: ("still running: a leader_only call" in caplog.text) is not returns)
 
 
-def test_a_stop_keeps_the_session_for_a_leader_only_call_whose_lease_ran_out(run, caplog):
+@pytest.mark.parametrize("moment", ["during the lock-delay", "during a hook's cleanup", "before the lock passes on"])
+def test_a_stop_waits_for_a_lost_leader_only_call_while_that_has_the_lock(run, caplog, moment):
+    passes_on = moment == "before the lock passes on"
     started = threading.Event()
     may_end = threading.Event()
+    hook_runs = threading.Event()
 
     async def test(here):
-        @here.sync.leader_only("leader", lock_delay=60)
+        election = here.sync.election("leader", lock_delay=0.5 if passes_on else 60)
+
+        @election.on_elected
+        def hook():
+            hook_runs.set()
+            until(lambda: moment != "during a hook's cleanup" or election._candidate._is_closed_by_stop)
+
+        @here.sync.leader_only("leader")
         def work():
+            assert hook_runs.wait(MAX_WAIT)
             suspend(here)
             recover(here)
             started.set()
             return may_end.wait(MAX_WAIT)
 
+        election.volunteer()
         call = asyncio.create_task(asyncio.to_thread(until, work))
         assert await asyncio.to_thread(started.wait, MAX_WAIT)
-        await here.stop(0.2)
+        await here.stop(MAX_WAIT if passes_on else 2)
         may_end.set()
         assert await call
 
     run(test)
-    assert "still running: a leader_only call of election 'leader'. The session is kept" in caplog.text
+    warning = "still running: a leader_only call of election 'leader'. The session is kept"
+    assert (warning in caplog.text) is not passes_on
 
 
 def test_a_call_that_is_skipped_on_a_pool_thread_shows_the_loss_to_its_task(run):

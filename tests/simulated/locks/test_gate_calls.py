@@ -100,6 +100,15 @@ def test_a_first_leader_only_call_waits_for_the_election_after_a_short_delay(gro
     assert group.now - start < 4
 
 
+def test_further_leader_only_calls_do_not_wait_beside_the_first(group):
+    propose(group, commands.close_gate(commands.EPOCH_MAX, 3 * NANOSECONDS, 0, True))
+    work = group.followers()[0].leader_only("job")(lambda: "ran")
+    results = []
+    group.after(0.5, lambda: results.append(work()))
+    results.append(work())
+    assert results == [None, "ran"]
+
+
 @pytest.mark.parametrize("seed", range(8))
 def test_a_first_leader_only_call_waits_for_the_epoch_of_a_new_group(seed):
     with Group(virtual=True, seed=seed) as group:

@@ -29,7 +29,7 @@ class ErrorKind:
     COMPARISON_FAILED = "comparison_failed"
     #: A ClosedError or LeadershipLost that ends the iteration of a leader or shard function. It is never sent.
     ITERATION_STOPPED = "iteration_stopped"
-    #: The same, if an event could still have ended the loop within the default grace period of a stop.
+    #: The same, if the next event was expected soon, so that the loop might have ended by itself.
     ITERATION_STOPPED_EARLY = "iteration_stopped_early"
     #: A ConfigurationError because the PostgreSQL server is a standby or is read-only, as it can be during a failover.
     READ_ONLY = "read_only"

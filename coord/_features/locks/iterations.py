@@ -35,7 +35,8 @@ class Iteration:
         self._caller = caller
         #: The holds whose work already had to stop. The subscription belongs to their cleanup, which may wait.
         self._exempt = [hold for work in enclosing_works() if (hold := work.hold) and _must_stop(work, hold)]
-        self._has_slow_events = False
+        #: The length of the latest wait that was slow, or 0.
+        self._slow_seconds = 0.0
 
     def wait(self, waits: Waitable, is_ready: Callable[[], bool], seconds: float | None) -> object:
         """Wait like `wait_for_update`. Without a timeout, also raise an error if an enclosing function must stop."""
@@ -61,15 +62,17 @@ class Iteration:
         if (work := find_stopped()) is not None:
             # Later events do not postpone the error, or a busy loop that never checks `stopping` would never end.
             if work.interrupt_at is None:
-                quiet_seconds = QUIET_SECONDS * (2 if self._has_slow_events else 1)
+                quiet_seconds = QUIET_SECONDS * (2 if self._slow_seconds else 1)
                 work.interrupt_at = max(started + quiet_seconds, clock() + lost_terms.GRACE_SECONDS)
             wait_for_update(self._caller, waits, is_ready, max(0.0, work.interrupt_at - clock()))
             if not is_ready():
                 report_stopping(holds[work])
-                is_early = work.interrupt_at < started + 2 * QUIET_SECONDS
+                # An event that was expected around now could have ended the loop within a stop's grace period.
+                is_early = abs(started + self._slow_seconds - clock()) < 2 * QUIET_SECONDS
                 kind = ErrorKind.ITERATION_STOPPED_EARLY if is_early else ErrorKind.ITERATION_STOPPED
                 raise with_kind(kind, _error_of(holds[work]))
-        self._has_slow_events |= clock() - started > QUIET_SECONDS / 2
+        if (waited := clock() - started) > QUIET_SECONDS / 2:
+            self._slow_seconds = waited
         return is_over
 
 
@@ -81,11 +84,10 @@ def warn_if_early(error: BaseException, name: str) -> None:
     if isinstance(error, CoordError) and kind_of(error) == ErrorKind.ITERATION_STOPPED_EARLY:
         misuse.warn(
             "iteration",
-            "The function for %r had to stop while it waited for a watch or an observation. Its loop was ended after "
-            "less than %g s without an event, so any code after that loop did not run. If that code must run, put it "
-            "in a `finally` clause. To silence this warning, catch ClosedError and LeadershipLost around the loop.",
+            "The function for %r had to stop, so its loop over a watch or an observation was ended, although an event "
+            "might have followed soon. Any code after that loop did not run. If that code must run, put it in a "
+            "`finally` clause. Ignore this warning if you have done so, or if nothing follows the loop.",
             name,
-            2 * QUIET_SECONDS,
         )
 
 

@@ -126,7 +126,9 @@ def catch_the_error(leadership, events):
         pytest.param(check_stopping_at_each_event, [15], 1, True, id="slow first event"),
         pytest.param(check_stopping_at_each_event, [1, 2, 17], 3, True, id="first slow event"),
         pytest.param(check_stopping_at_each_event, [], 60, False, id="idle"),
-        pytest.param(check_stopping_at_each_event, [30], 31, False, id="full wait"),
+        pytest.param(check_stopping_at_each_event, [30, 60, 90], 75, True, id="due soon"),
+        pytest.param(check_stopping_at_each_event, [60], 61, False, id="due later"),
+        pytest.param(check_stopping_at_each_event, [30], 100, False, id="long overdue"),
         pytest.param(catch_the_error, [], 1, False, id="caught"),
     ],
 )

@@ -32,7 +32,8 @@ class LockLookup(Protocol):
     """Looks up the current state of a session's lock requests."""
 
     @property
-    def has_epoch(self) -> bool: ...
+    def epoch(self) -> int:
+        """0 until a new group's first leader has set the epoch. Requests that arrive earlier are queued."""
 
     def hold(self, session: int, request: int) -> Granted | None: ...
 

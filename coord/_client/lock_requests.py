@@ -205,7 +205,7 @@ class LockRequests:
 
     def expects_first_grants(self, now: float, deadline: float) -> bool:
         """Return whether the group grants no locks yet, but should by `deadline`. Any thread may call this."""
-        return not self._context.machine.locks.has_epoch or self.gate.opens_between(now, deadline)
+        return self._context.machine.locks.epoch == 0 or self.gate.opens_between(now, deadline)
 
     def refuse_queued(self, is_refused: Callable[[str], bool], error: CoordError) -> None:
         """Withdraw the queued requests whose lock name matches, and fail them with `error`."""

@@ -34,8 +34,8 @@ class ClientLocks:
     Implements part of the interface of `coord._consensus.machine.lock_table.LockTable`.
     """
 
-    #: A client is not told about the epoch, which a group sets within its first few commands.
-    has_epoch = True
+    #: Unknown, because a client is not told about the epoch.
+    epoch = -1
 
     def __init__(self) -> None:
         self._session = 0

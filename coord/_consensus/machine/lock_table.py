@@ -249,11 +249,6 @@ class LockTable:
         return self.token_base != 0 and not self.gate.opens_at
 
     @property
-    def has_epoch(self) -> bool:
-        """Whether the first leader has set the epoch. Requests that arrive earlier are queued."""
-        return self.token_base != 0
-
-    @property
     def epoch(self) -> int:
         """The high bits of `token_base`."""
         return self.token_base >> EPOCH_SHIFT

@@ -1,5 +1,6 @@
 """The data that each release stored opens without loss. stored/README.md describes the data."""
 
+import json
 import lzma
 import subprocess
 import time
@@ -10,6 +11,7 @@ import pytest
 
 from real.released.member import CHRISTMAS, ERA
 from real.released.stored_groups import STORED, StoredGroup, assert_same, covers, load, needs_clock
+from support.command_line import run
 from support.etcd_servers import Etcd
 from support.waiting import LONG_WAIT, until
 
@@ -291,6 +293,16 @@ def test_group_8(group):
     time.sleep(WATCH)
     assert member.ask("runs") == [], "the item was retried after its grace period"
     assert member.ask("sets['mail'].trigger('failed', timeout=60).outcome") == "ran"
+
+
+def test_group_9(group):
+    expected = group.unpack(9)
+    stopped = run("status", *group.flags, "-o", "json")
+    assert covers(json.loads(stopped.stdout)["start_errors"], expected["start_errors"])
+    member = group.start("a", names="a")
+    assert_same(member.ask("node.config['coord/failures/election/billing']"), expected["failure"])
+    [lock] = group.command("lock", "ls")
+    assert covers(lock["holders"], expected["holders"])
 
 
 @pytest.mark.slow

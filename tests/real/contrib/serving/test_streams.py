@@ -15,11 +15,13 @@ from starlette.requests import ClientDisconnect
 from starlette.responses import StreamingResponse
 
 import coord
+from coord._features.calls.caller import caller_of
+from coord._features.locks import blocks
 from coord._features.usage import misuse
 from coord._platform.warn_once import WarnOnce
 from coord.contrib import asgi
 from support.node_group import STEADY
-from support.waiting import MAX_WAIT
+from support.waiting import MAX_WAIT, until
 
 #: From version 2.4 of ASGI, Starlette expects `send` to report that the client has left.
 versions = pytest.mark.parametrize("version", ["2.3", "2.4"])
@@ -44,8 +46,11 @@ def rows(here, name="export"):
             yield "row"
 
 
-async def request(here, app, version="2.3", leaves=True):
-    """Send a request whose client leaves after the first row, and wait for the middleware's check."""
+async def request(here, app, version="2.3", leaves=True, has_thread=False):
+    """Send a request whose client leaves after the first row, and wait for the middleware's check.
+
+    has_thread: a thread keeps the request's context beyond the response.
+    """
     has_left = asyncio.Event()
 
     async def receive():
@@ -58,8 +63,18 @@ async def request(here, app, version="2.3", leaves=True):
         if leaves and message.get("body"):
             has_left.set()
 
+    def have_steps_ended():
+        return not any(block.origin and block.origin.step() for block in blocks.of_caller(caller_of(here)))
+
+    async def settled(*arguments):
+        try:
+            await app(*arguments)
+        finally:
+            # A pool thread drops a step's context just after its result. These tests remove the delay that covers this.
+            await asyncio.to_thread(until, lambda: has_thread or have_steps_ended())
+
     with suppress(ClientDisconnect):
-        await asgi.Middleware(app, here)({"type": "http", "asgi": {"spec_version": version}}, receive, send)
+        await asgi.Middleware(settled, here)({"type": "http", "asgi": {"spec_version": version}}, receive, send)
     await asyncio.sleep(0.001)  # timers run in order
 
 
@@ -112,7 +127,7 @@ def test_a_thread_that_outlives_a_stream_is_not_reported(here, warnings):
         await StreamingResponse(iter(lambda: "row", None))(scope, receive, send)
 
     async def main():
-        await request(here, app)
+        await request(here, app, has_thread=True)
         is_over.set()
         await tasks[0]
 

@@ -10,7 +10,7 @@ import asyncio
 import sys
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from contextvars import ContextVar
+from contextvars import Context, ContextVar
 from inspect import isawaitable
 from typing import Any
 from weakref import ref
@@ -140,7 +140,8 @@ class Middleware:
         def finish() -> Any:
             # Daphne has cancelled its requests, but listens until the work ends. A later request could hang its exit.
             self._refuses_requests = True
-            return Deferred.fromFuture(asyncio.ensure_future(steps.finish()))
+            # This call has the context of whatever the signal interrupted. In that of a hook, it would not wait for it.
+            return Deferred.fromFuture(Context().run(asyncio.ensure_future, steps.finish()))
 
         reactor.callWhenRunning(reactor.callLater, 0, start)  # the event loop starts after the reactor
 

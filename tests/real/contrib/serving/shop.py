@@ -1,6 +1,8 @@
 """A small application for each protocol, whose startup is slow enough for work that starts too early to run first."""
 
 import asyncio
+import os
+import signal
 import time
 from contextlib import asynccontextmanager
 
@@ -24,6 +26,8 @@ def lead(leadership):
 
 async def lead_async(leadership):
     note("step", "elected")
+    if os.environ.get("SIGTERM_IN_HOOK"):
+        signal.raise_signal(signal.SIGTERM)
     try:
         await asyncio.Event().wait()
     finally:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 import signal
+from contextlib import suppress
 from importlib.util import find_spec
 from typing import NamedTuple
 
@@ -12,7 +13,7 @@ import pytest
 from real.contrib.serving.events import events
 from support.ports import free_port
 from support.server import UWSGI, Server
-from support.waiting import until
+from support.waiting import MAX_WAIT, until
 
 pytestmark = pytest.mark.newest
 
@@ -96,3 +97,12 @@ def test_the_work_runs_between_startup_and_shutdown(directory, name):
         assert steps() == row.steps, server.log()
         assert "Traceback" not in server.log()
         assert [text for text in (NO_LIFESPAN, NO_SIGTERM) if text in server.log()] in ([], [row.warning])
+
+
+def test_daphne_waits_for_a_hook_whose_code_the_signal_has_interrupted(directory):
+    command = shlex.split(ROWS["daphne"].command)
+    with Server(directory, *command, variables={"SIGTERM_IN_HOOK": "1"}) as server:
+        with suppress(AssertionError):  # this request starts the work, which may end the server before the response
+            server.get()
+        server.process.wait(MAX_WAIT)
+        assert [step for _, step in events(server, "step")] == ["elected", "finished"], server.log()

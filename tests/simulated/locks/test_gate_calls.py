@@ -14,6 +14,7 @@ from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.raft.batch import encode_entry
 from coord._consensus.wire.version import NEWEST
 from coord._features.calls.caller import caller_of
+from coord._features.elections.decorators import LeadershipFinder
 from coord._platform import logs
 from coord.testing import Group
 
@@ -98,6 +99,16 @@ def test_a_first_leader_only_call_waits_for_the_election_after_a_short_delay(gro
     assert node.leader_only("job")(lambda: "ran")() == (None if has_rival else "ran")
     assert rival.is_leader is has_rival
     assert group.now - start < 4
+
+
+def test_the_shortcut_of_async_calls_does_not_skip_the_first_call_during_a_short_delay(group):
+    propose(group, commands.close_gate(commands.EPOCH_MAX, 3 * NANOSECONDS, 0, True))
+    node = group.followers()[0]
+    node.election("job").volunteer()
+    group.run(0.5)
+    finder = LeadershipFinder(caller_of(node), "job", None)
+    assert finder.try_find() == (False, None)
+    assert finder.find() is not None
 
 
 def test_further_leader_only_calls_do_not_wait_beside_the_first(group):

@@ -15,8 +15,9 @@ RELEASE_0_5 = "c143d80a"
 RELEASE_0_6 = "5d46b456"
 RELEASE_0_7 = "d8cd1074"
 RELEASE_0_8 = "f04581b5"
+RELEASE_0_9 = "fdd63c73"
 #: The release before the changelog's first section, to which users must be able to roll back.
-PREVIOUS = RELEASE_0_8
+PREVIOUS = RELEASE_0_9
 #: The newest protocol version of each release.
 RELEASES = {
     "c4cdd0d": 1,
@@ -29,6 +30,7 @@ RELEASES = {
     "19394dff": 6,
     "f04581b5": 6,
     "8ca85f89": 6,
+    "fdd63c73": 6,
 }
 
 

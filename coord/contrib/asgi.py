@@ -97,7 +97,7 @@ class Middleware:
         outer = streams.current_response.get()
         streams.current_response.set(ref(response))
         try:
-            await self.app(scope, response.receive, response.send)
+            await self.app(scope, *response.channels())
         finally:
             streams.current_response.set(outer)  # `reset` would fail if the garbage collector ends this coroutine
             if response.has_blocks and response.is_cut_short and (loop := running_event_loop()) is not None:

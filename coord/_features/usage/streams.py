@@ -21,6 +21,36 @@ class _Phase(Enum):
     COMPLETE = auto()
 
 
+class _Observed:
+    """Stands for the server's `receive` or `send` in every respect except its identity, and routes its calls.
+
+    Applications reach the server's connection through these callables, as in `receive.__self__.transport`. They cannot
+    be passed on unchanged, because only their messages show whether a response was cut short.
+    """
+
+    __slots__ = ("__weakref__", "__wrapped__", "_observer")
+
+    def __init__(self, original: Any, observer: Any) -> None:
+        self.__wrapped__ = original
+        self._observer = observer
+
+    def __call__(self, *arguments: Any, **keywords: Any) -> Any:
+        return self._observer(*arguments, **keywords)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.__wrapped__, name)
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> Any:
+        return self.__wrapped__.__class__
+
+    def __eq__(self, other: object) -> bool:
+        return bool(self.__wrapped__ == other)
+
+    def __hash__(self) -> int:
+        return hash(self.__wrapped__)
+
+
 class Response:
     """Follows the ASGI messages of one HTTP request."""
 
@@ -38,13 +68,17 @@ class Response:
     def is_cut_short(self) -> bool:
         return self._phase is _Phase.STREAMING
 
-    async def receive(self) -> Any:
+    def channels(self) -> tuple[Any, Any]:
+        """Return the `receive` and the `send` for the application."""
+        return _Observed(self._receive, self._on_receive), _Observed(self._send, self._on_send)
+
+    async def _on_receive(self) -> Any:
         message = await self._receive()
         if message.get("type") == "http.disconnect":
             self._has_client = False
         return message
 
-    async def send(self, message: Any) -> None:
+    async def _on_send(self, message: Any) -> None:
         if message.get("type") == "http.response.body":
             if message.get("more_body"):
                 self._phase = _Phase.STREAMING

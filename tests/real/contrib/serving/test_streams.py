@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import re
 import threading
 from contextlib import ExitStack, closing, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -88,6 +90,29 @@ def test_a_dropped_generator_is_reported_once_and_keeps_its_lock(here, warnings,
             asyncio.run(request(here, app, version))
             assert here.lock(name).locked()
     assert [text.startswith("Lock 'export' is still held") for text in warnings()] == [True]
+
+
+@pytest.mark.parametrize("wrap", [asgi.Middleware, asgi.with_lifespan])
+def test_the_application_reaches_the_server_through_receive_and_send(here, wrap):
+    class Connection:
+        async def receive(self):
+            return {"type": "http.request"}
+
+    async def reply(connection, message):
+        sent.append(message)
+
+    async def app(scope, receive, send):
+        assert receive.__self__ is connection  # as under uvicorn
+        assert isinstance(send, partial) and send.args == (connection,)  # as under Daphne
+        assert inspect.iscoroutinefunction(receive) and inspect.iscoroutinefunction(send)
+        assert {receive, send} == set(channels)
+        await send(message=await receive())
+
+    sent = []
+    connection = Connection()
+    channels = (connection.receive, partial(reply, connection))
+    asyncio.run(wrap(app, here)({"type": "http"}, *channels))
+    assert sent == [{"type": "http.request"}]
 
 
 @versions

@@ -180,6 +180,70 @@ def test_the_short_wait_starts_when_the_task_has_ended(here, other, caplog, monk
     assert KEPT not in caplog.text
 
 
+@pytest.mark.parametrize("closer", ["asyncio", "the application"])
+def test_a_generator_that_is_being_closed_gets_the_grace_period(here, other, caplog, closer):
+    is_cleaning = asyncio.Event()
+    may_finish = asyncio.Event()
+
+    async def rows_with_cleanup():
+        async with here.lock("lock"):
+            try:
+                yield
+            finally:
+                is_cleaning.set()
+                await may_finish.wait()
+
+    async def consume(streams):
+        async for _ in streams[0] if closer == "the application" else streams.pop():
+            raise ValueError("bad row")
+
+    async def close(streams):
+        for stream in streams:
+            await stream.aclose()
+
+    async def main():
+        streams = [rows_with_cleanup()]
+        consumer = asyncio.create_task(consume(streams))
+        await asyncio.wait([consumer])
+        cleanup = asyncio.create_task(close(streams))
+        await is_cleaning.wait()
+        stopping = asyncio.create_task(stop(here))
+        await wait_for_signal(here)
+        await asyncio.wait([stopping], timeout=10 * ALLOWANCE)
+        has_waited = not stopping.done()
+        may_finish.set()
+        await asyncio.gather(stopping, cleanup)
+        assert isinstance(consumer.exception(), ValueError)
+        assert has_waited
+
+    asyncio.run(main())
+    assert KEPT not in caplog.text
+    assert other.lock("lock").acquire(timeout=MAX_WAIT)
+
+
+def test_a_stop_in_the_cleanup_of_another_generator_does_not_wait_for_itself(here, caplog):
+    @asynccontextmanager
+    async def lifespan():
+        try:
+            yield
+        finally:
+            await stop(here)
+
+    async def consume(stream):
+        await anext(stream)
+        raise ValueError("bad row")
+
+    async def main():
+        stream = rows(here.lock("lock"))
+        consumer = asyncio.create_task(consume(stream))
+        with pytest.raises(ValueError, match="bad row"):
+            async with lifespan():
+                await consumer
+
+    asyncio.run(main())
+    assert KEPT in caplog.text
+
+
 def test_asyncio_still_reports_an_exception_that_was_never_retrieved(here):
     reports = []
 

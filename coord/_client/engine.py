@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence, Sized
+from collections.abc import Callable, Sequence, Sized
 from typing import Protocol
 
 from coord._client.context import Context
@@ -67,6 +67,13 @@ class Engine(Context, Protocol):
 
     def may_decide(self) -> bool:
         """Return whether an answer from the group can be expected soon."""
+        ...
+
+    def check_outage(self, lapsed_at: float, done: Callable[[bool], None]) -> None:
+        """Find out whether the whole group was unavailable when this process's lease ran out at the time `lapsed_at`.
+
+        Call this after contact has returned. `done` receives False only if the group is known to have been available.
+        """
         ...
 
     def close_session(self) -> bool:

@@ -1,4 +1,4 @@
-"""Logs an outage: its start, each new cause, and its end."""
+"""Recognizes a past outage of a Raft group, and logs a current one: its start, each new cause, and its end."""
 
 from __future__ import annotations
 
@@ -55,3 +55,14 @@ class Outage:
         if self._causes:
             self._causes.clear()
             _log.warning("%s: %s is available again.", name, self._subject)
+
+
+def may_have_been_unavailable(voters: int, leader_age: float | None, seconds_ago: float) -> bool:
+    """Return whether a Raft group that is available now may have been unavailable `seconds_ago`.
+
+    A leader steps down when it loses its majority, so the group has been available since its leader's election. A sole
+    voter is the exception, because it keeps its term through a pause.
+
+    leader_age: the seconds since that election, or None if they are unknown.
+    """
+    return voters < 2 or leader_age is None or leader_age < seconds_ago

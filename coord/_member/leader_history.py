@@ -28,6 +28,8 @@ class LeaderTerm(NamedTuple):
     term: int
     leader: str
     reason: str
+    #: The cluster time of the leader's first entry, in nanoseconds.
+    time: int = 0
 
 
 class LeaderHistory:
@@ -57,7 +59,7 @@ class LeaderHistory:
         if not leader:
             return
         ago = max(0, self._replica.group_time() - batch.time) / NANOSECONDS
-        record = LeaderTerm(core.now - ago if current else None, batch.term, leader, reason)
+        record = LeaderTerm(core.now - ago if current else None, batch.term, leader, reason, batch.time)
         self.known = (*self.known[1 - TERMS_MAX :], record)
         if current:
             before = f", replacing {last.leader}" if last is not None and last.leader != leader else ""
@@ -74,7 +76,14 @@ class LeaderHistory:
         if leader and core.log.base_term == term and not (known and known[-1].term == term):
             # The current leader's first entry has been compacted, and snapshots do not record leaders.
             known = (*known, LeaderTerm(None, term, leader, ""))
-        return [(None if record.at is None else max(0.0, core.now - record.at), *record[1:]) for record in known]
+        return [(self._age(record), record.term, record.leader, record.reason) for record in known]
+
+    def _age(self, record: LeaderTerm) -> float | None:
+        if record.at is None:
+            return None
+        # A member that returns from a partition applies the leader's first entry before it learns the cluster time.
+        by_cluster_time = (self._replica.group_time() - record.time) / NANOSECONDS
+        return max(0.0, self._replica.core.now - record.at, by_cluster_time)
 
 
 def _leader_and_reason(batch: Batch) -> tuple[str, str]:

@@ -185,6 +185,10 @@ class EtcdEngine(EngineBase):
     def may_decide(self) -> bool:
         return self.failure is None and not self.gateway.all_failed
 
+    def check_outage(self, lapsed_at: float, done: Callable[[bool], None]) -> None:
+        # etcd does not reveal when it elected a leader, so a change during this process's absence counts as an outage.
+        done(self.gateway.term_seen_at > lapsed_at)
+
     @property
     def problem(self) -> str:
         """The reason why requests are not being answered, as far as it is known."""

@@ -131,6 +131,9 @@ class Gateway:
         #: IdentityError.
         self.revision = 0
         self.revision_regressed = False
+        #: The highest Raft term seen, and when it was first seen. etcd has had the same leader since then.
+        self._term = 0
+        self.term_seen_at = math.inf
         self._server = random.SystemRandom().choice(address.servers)
         self._login = Login(address, self._authenticate, self.sleep, longest_backoff=2 * timeout)
         #: The reason for each server's failure since the last successful response.
@@ -196,6 +199,9 @@ class Gateway:
         if path in ("kv/range", "kv/txn"):
             revision = int(answer["header"].get("revision", 0))
             self.revision = max(self.revision, revision)
+            if (term := int(answer["header"].get("raft_term", 0))) > self._term:
+                self.term_seen_at = clock()
+                self._term = term
             if revision < reached:
                 self.revision_regressed = True
                 self._check_open()

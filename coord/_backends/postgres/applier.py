@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import Protocol
 
 from coord._backends.postgres.denials import DoubtfulDenials
@@ -57,6 +58,9 @@ class Applier:
         self.to_notify: set[int] = set()
         #: When the last response from a usable log arrived.
         self.answered_at = process.now
+        #: When this process last read another session's renewal from a time at which its own lease was in jeopardy.
+        #: Such a row shows that the database was available, and that only this process failed to reach it.
+        self.outpaced_at = -math.inf
         #: The request whose response is being applied.
         self._pending: Pending | None = None
 
@@ -151,6 +155,8 @@ class Applier:
             self._on_recovery()
         if renewed:
             self.silence.renewed(state, renewed, process.now)
+            if self._was_in_jeopardy():
+                self.outpaced_at = process.now
         for session, sequence, reply in outcomes:
             if session == process.numbering.session:
                 self._settle(sequence, reply)
@@ -165,6 +171,13 @@ class Applier:
             self.clock = RowClock(state.machine.time, process.now, (row.id.wall, pending.sent_at))
             if pending.renewal is not None and pending.renewal[0] == renewed:
                 process.own.answered(*pending.renewal, True)
+
+    def _was_in_jeopardy(self) -> bool:
+        """Return whether this process's lease was in jeopardy when the latest applied row was written."""
+        options = self._process.options
+        renewal = self.state.renewals.get(self._process.numbering.session)
+        silence = 0.0 if renewal is None else (self.state.machine.time - renewal.time) / NANOSECONDS
+        return options.jeopardy <= silence < options.lease
 
     def _install(self, state: LogState) -> None:
         process = self._process

@@ -152,6 +152,9 @@ class PostgresEngine(EngineBase):
     def may_decide(self) -> bool:
         return self.can_send
 
+    def check_outage(self, lapsed_at: float, done: Callable[[bool], None]) -> None:
+        done(self._applier.outpaced_at < lapsed_at - self.options.lease)
+
     def age(self, now: float) -> float:
         return now - self.freshness.fresh_at
 

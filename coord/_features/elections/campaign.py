@@ -339,6 +339,8 @@ class Campaign:
             self._on_refused(term, request.error)
         elif not self.is_wanted:
             self._abandon(term)  # a caller has resigned, and `_withdraw` has not run yet
+        elif term.succeeds_lapse_at is not None:
+            loop.engine.check_outage(term.succeeds_lapse_at, partial(self.run_locked, self._on_outage_checked, term))
         elif term.apply(Event.GRANTED):
             self._logged_refusal = ""
             loop.engine.own.watchers.append(self._watcher)
@@ -355,6 +357,14 @@ class Campaign:
             self._owner.on_elected(term)
             if request.lease is not None:
                 self._on_lease_changed(request.lease, request.lease.state(loop.engine.now))
+
+    def _on_outage_checked(self, term: Term, was_outage: bool) -> None:
+        """Start a term that was granted ahead of the other candidates, or pass the lock on to them."""
+        term.succeeds_lapse_at = None
+        if was_outage and term.loop.engine.failure is None:
+            self._on_response(term, request_of(term.leadership))
+        else:
+            self._abandon(term)
 
     def _on_refused(self, term: Term, error: CoordError | None) -> None:
         if not term.apply(Event.WITHDRAWN):
@@ -410,7 +420,8 @@ class Campaign:
         self.lost_term = term
         state_of(term.leadership).lose(SUSPENDED)
         if term.state is State.LEADING:
-            term.has_met_outage = reason == SUSPENDED and _is_outage(term)
+            if reason == SUSPENDED and _was_healthy(term):
+                term.lapsed_at = state_of(term.leadership).lease.valid_until
             self._stop_leading(term, Event.EXPIRED, reason)
         else:
             term.apply(Event.EXPIRED)
@@ -441,7 +452,7 @@ class Campaign:
         self._owner.on_work_ended(term)
         # If only the lease expired, the session may have recovered and still hold the lock.
         request = request_of(term.leadership)
-        if term.has_met_outage and request.state == HELD and self.is_active and not term.has_failed:
+        if term.lapsed_at is not None and request.state == HELD and self.is_active and not term.has_failed:
             self._succeed_itself(term, request)
         else:
             self._give_up(term)
@@ -451,11 +462,13 @@ class Campaign:
         """Queue ahead of the candidates with the same priority, and only then give up the lock.
 
         After an outage, the group treats every session as alive for another `session_ttl`. It would elect a candidate
-        whose host is still away, and then wait for that session and the lock-delay.
+        whose host is still away, and then wait for that session and the lock-delay. Whether the whole group was
+        unavailable, or only this process was partitioned, is unknown until the grant. See `_on_outage_checked`.
         """
         self._on_lock_gone(term, boost=1)
         self._give_up(term)
         if self.term is not None:
+            self.term.succeeds_lapse_at = term.lapsed_at
             self._end_boost(self.term, request)
 
     def _give_up(self, term: Term, since: float | None = None) -> None:
@@ -512,7 +525,7 @@ class Campaign:
         self._on_ended(term, engine.options.session_ttl if term.has_failed else 0.0, boost)
 
 
-def _is_outage(term: Term) -> bool:
+def _was_healthy(term: Term) -> bool:
     """Return whether the lease has run out although this process was running and healthy. Runs on the loop's thread."""
     engine = term.loop.engine
     return not state_of(term.leadership).lease.late and engine.now < engine.own.beat_by

@@ -108,8 +108,10 @@ class Term:
         self.body: Scope | None = None
         #: The next campaign is delayed. Work can fail in any state.
         self.has_failed = False
-        #: The term was lost because the group did not respond, although this process was healthy.
-        self.has_met_outage = False
+        #: When the lease ran out, if the group did not respond although this process was healthy.
+        self.lapsed_at: float | None = None
+        #: The previous term's `lapsed_at`, while this term is queued ahead of the other candidates because of it.
+        self.succeeds_lapse_at: float | None = None
         #: The coordinator is stopping, which it can start to do in any state.
         self.is_at_stop = False
 

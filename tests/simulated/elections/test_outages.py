@@ -21,7 +21,7 @@ def campaign(group, **priorities):
         elections[name] = group[name].election("job", priority=priority)
         elections[name].volunteer()
         group.run(5)
-    assert elections["a"].is_leader
+    assert next(iter(elections.values())).is_leader
     return elections
 
 
@@ -40,6 +40,45 @@ def test_the_former_leader_does_not_wait_for_a_standby_that_is_still_away(group,
     group.wait_until(lambda: elections["a"].is_leader, timeout=TTL)
     assert elections["a"].leader().token > token
     assert queue(group, "a") == [("b", 0), ("c", 0)]
+
+
+def test_a_pause_of_the_raft_leader_and_the_standby_is_an_outage(group):
+    raft_leader = group.leader().name
+    first, second = (member.name for member in group.followers())
+    elections = campaign(group, **{first: 0, second: 0})
+    group.pause(raft_leader)
+    group.pause(second)
+    group.run(TTL + 3)
+    group.resume(raft_leader)
+    group.wait_until(lambda: elections[first].is_leader, timeout=TTL)
+
+
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("role", ["follower", "Raft leader"])
+def test_a_leader_that_was_partitioned_from_a_working_group_joins_the_end_of_the_queue(caplog, role, seed):
+    with Group(virtual=True, seed=seed) as group:
+        follower, standby = (member.name for member in group.followers())
+        former = follower if role == "follower" else group.leader().name
+        elections = campaign(group, **{former: 0, standby: 0})
+        caplog.set_level("INFO", "coord.locks")
+        caplog.clear()
+        group.partition([former])
+        group.wait_until(lambda: not elections[former].is_leader, timeout=TTL)
+        group.heal()
+        # The wait is shorter than the lock-delay, so the session has survived.
+        group.wait_until(lambda: elections[standby].is_leader, timeout=TTL / 2)
+        group.run(1)
+        assert queue(group, standby) == [(former, 0)]
+        assert [text[0] for text in caplog.messages if "elected leader of 'job'" in text] == [standby]
+
+
+def test_a_lone_candidate_leads_again_after_a_partition(group):
+    name = group.followers()[0].name
+    election = campaign(group, **{name: 0})[name]
+    group.partition([name])
+    group.wait_until(lambda: not election.is_leader, timeout=TTL)
+    group.heal()
+    group.wait_until(lambda: election.is_leader, timeout=TTL / 2)
 
 
 def test_a_higher_priority_is_still_elected_first(group):

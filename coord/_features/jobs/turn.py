@@ -69,9 +69,11 @@ class _Wait:
         #: This worker's rank when the schedule was last planned.
         self.rank = 0
         self.retry = _RetryDelay()
-        #: The last attempt after which this wait started again. The worker that made an attempt must find it in the
-        #: same way as the others, or it would wait once less than they do, and retry first.
+        #: The last attempt whose retry delay has blocked this wait, which started again after that delay.
         self.seen = _RetryDelay()
+        #: The last attempt that a check has found, after which this wait started again. The worker that made an attempt
+        #: must find it in the same way as the others, or it would wait once less than they do, and retry first.
+        self.found = _RetryDelay()
         #: No check starts before this time.
         self.not_before = -math.inf
         #: The last delay before a check was repeated without an event.
@@ -122,8 +124,8 @@ class Turn:
         """Return the known attempts of the pending run if this worker must let healthy workers retry first."""
         if not self.penalty or not self.place().unpenalized:
             return None
-        seen = self._wait.seen
-        return seen.tries if seen.due == self.plan.pending() else 0
+        due = self.plan.pending()
+        return max((known.tries for known in (self._wait.seen, self._wait.found) if known.due == due), default=0)
 
     def is_waiting(self, now: float) -> bool:
         """Return whether a change of the pauses and retry delays can change the result of `time`."""
@@ -137,6 +139,9 @@ class Turn:
         if self.penalty and place.rank < wait.rank:
             # The shorter delay may already be over, and this worker would then race the workers that are before it.
             wait.since = max(wait.since, now)
+            # A check may have found an attempt before its failure changed the order. The workers before this worker
+            # have yet to find that attempt and to wait again, so this worker must do the same.
+            wait.found = _RetryDelay()
         wait.rank = place.rank
         plan.advance(now)
         if (due := plan.pending()) is None:
@@ -239,7 +244,7 @@ class Turn:
         if finding.tries:
             wait.retry = _RetryDelay(due, finding.tries, finding.retry_at)
             if not finding.has_failed:
-                wait.seen = wait.retry
+                wait.found = wait.retry
         wait.not_before = min(now + self._pause_after(check, finding, now, seconds), plan.next_start)
 
     def _pause_after(self, check: ScheduleCheck, finding: Finding, now: float, seconds: float) -> float:

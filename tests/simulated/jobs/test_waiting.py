@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections import Counter
 from contextlib import suppress
+from functools import partial
 from itertools import pairwise
 
 import pytest
@@ -18,7 +19,9 @@ from coord._features.finishing import begin_finishing
 from coord._features.jobs import presence
 from coord._features.jobs.definition import DECLARED
 from coord._features.jobs.store import CoordinatorStore
+from coord._features.jobs.timer import TIMER
 from coord._features.locks.lock import Lock
+from simulated.jobs.clients import DEPLOYMENTS
 from simulated.jobs.deployment import HOUR, MINUTE, NOON
 from simulated.jobs.preference import Scenario
 from simulated.jobs.shortcuts import fail, seconds
@@ -183,11 +186,37 @@ def test_a_failed_worker_does_not_retry_before_another_failure_is_announced(depl
     Scenario(seed, deploy).run()
 
 
+def test_a_broken_worker_does_not_win_the_last_retry_of_a_grace_period():
+    Scenario(553851896, DEPLOYMENTS["members"]).run()
+
+
 @pytest.mark.parametrize("retry", [0, 3])
 def test_the_last_failed_worker_stays_last_behind_a_frozen_worker(deploy, retry):
     scenario = Scenario(30, deploy)
     scenario.retry = retry
     scenario.run()
+
+
+def test_a_worker_that_finds_an_attempt_before_its_announcement_does_not_overtake(deploy):
+    def work(run):
+        if run.worker == slow_worker and run.due > NOON + 20:
+            # The last worker checks after 6 s, between the end of this attempt and the announcement of its failure.
+            timer = TIMER.get(caller_of(site[run.worker]))
+            end = timer._on_end
+            timer._on_end = lambda *arguments: timer._loop.later(0.6, partial(end, *arguments))
+            site.run_until(run.due + 5.7)
+            fail(run)
+        if run.worker != frozen and run.due == NOON + 20:
+            fail(run)
+
+    with deploy(NOON + 1, members=5) as site:
+        site.declare(20, on="abcd", grace=8, retry=0, work=work)
+        slow_worker, second, last, frozen = site.order()
+        site.run_until(NOON + 35)
+        assert [run.worker for run in site.runs] == [slow_worker, second, last, frozen]
+        TIMER.get(caller_of(site[frozen]))._tick = lambda: None
+        site.run_until(NOON + 50)
+        assert [run.worker for run in site.runs[4:]] == [slow_worker, second]
 
 
 def test_a_retry_without_a_delay_prefers_another_worker_and_is_not_a_busy_loop(site):

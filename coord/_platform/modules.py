@@ -3,12 +3,19 @@
 import sys
 from inspect import getattr_static
 from types import ModuleType
+from typing import Any
 
 
 def imported(name: str) -> ModuleType | None:
     """Return a module if its import has finished. `sys.modules` also has those that another thread has only begun."""
     module = sys.modules.get(name)
     return None if module is None or is_importing(module) else module
+
+
+def loaded_class(module: str, name: str) -> Any:
+    """Look up a class for use with `isinstance`, without importing its module. If the module is not loaded, return an
+    empty tuple, which matches nothing."""
+    return getattr(sys.modules.get(module), name, ())
 
 
 def is_importing(module: object) -> bool:

@@ -13,6 +13,7 @@ from types import CodeType, FunctionType
 from typing import Any
 
 from coord._platform.callbacks import implementation
+from coord._platform.modules import loaded_class
 from coord.errors import ConfigurationError
 
 #: The search for a psycopg2 pool stops after this many objects.
@@ -71,12 +72,6 @@ class PoolFinder:
             self._is_unpooled = pool is None
             return pool
         return None
-
-
-def loaded_class(module: str, name: str) -> Any:
-    """Look up a class for use with `isinstance`, without importing its module. If the module is not loaded, return an
-    empty tuple, which matches nothing."""
-    return getattr(sys.modules.get(module), name, ())
 
 
 def _psycopg_pool_of(connection: Any) -> Any:

@@ -2,6 +2,8 @@
 
 Only a failure is written, so healthy work costs nothing. Readers infer a recovery from the absence of a newer failure.
 That also holds if the successor runs an older release, or if the work was removed. No retry delay depends on a record.
+
+A request to exit with status 0 is not a failure, so it is not recorded.
 """
 
 from __future__ import annotations
@@ -15,6 +17,7 @@ from coord._features.config.config_map import ConfigMap
 from coord._features.elections.leadership import Leadership
 from coord._features.jobs.stacks import describe, traceback_of
 from coord._features.locks.hold_state import request_of
+from coord._platform.exit_requests import is_clean_exit
 from coord._platform.interrupts import ignoring
 from coord._platform.logs import Log
 from coord._platform.mutexes import new_lock
@@ -58,6 +61,8 @@ def record_failure(
 
     Blocks briefly, but not beyond the lease, when the work would count as stuck. Logs a write that fails.
     """
+    if is_clean_exit(error):
+        return
     if not leadership.held():
         return  # the loss probably caused the error, and a successor may already be working
     failure = _new_failure(caller, loop, leadership, describe(error), traceback_of(error), item, ran=ran, retry=retry)
@@ -69,6 +74,8 @@ def record_raised(caller: Caller, loop: Loop, work: Work, leadership: Leadership
 
     The caller may handle the exception, so a write that fails is not logged, and only an interrupt is raised.
     """
+    if is_clean_exit(error):
+        return
     with ignoring(Exception):
         failure = _new_failure(caller, loop, leadership, describe(error), traceback_of(error), "", ran=0.0, retry=0.0)
         deadline = loop.clock() + min(_WRITE_SECONDS, leadership.remaining())

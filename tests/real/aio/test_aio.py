@@ -342,6 +342,25 @@ def test_a_crash_of_the_leader_is_recorded_before_it_is_raised(one, monkeypatch)
     run(main())
 
 
+def test_a_request_to_exit_with_status_0_is_not_recorded(one) -> None:
+    request = pytest.importorskip("click.exceptions").Exit
+
+    async def leave(leadership: coord.Hold) -> None:
+        raise request(0)
+
+    async def main() -> None:
+        async with one() as node:
+            election = node.election("scheduler")
+            with pytest.raises(request):
+                await election.run(leave)
+            with pytest.raises(request):
+                async with election.lead() as leadership:
+                    await leave(leadership)
+            assert await node.config.get("coord/failures/election/scheduler", linearizable=True) is None
+
+    run(main())
+
+
 def test_a_deposed_leader_is_cancelled_and_campaigns_again(one, lose_session) -> None:
     async def main() -> None:
         async with one() as node:

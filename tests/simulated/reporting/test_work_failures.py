@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import builtins
 import signal
+import sys
 import uuid
 from contextlib import suppress
+from types import SimpleNamespace
 
 import pytest
 
@@ -193,14 +196,14 @@ def test_the_count_starts_again_after_a_recovery(group):
 
 @pytest.mark.parametrize("kind", ["election", "shard"])
 @pytest.mark.parametrize("is_stopping", [False, True])
-def test_sys_exit_is_a_failure_only_before_stopping_is_set(group, kind, is_stopping):
+def test_sys_exit_with_an_error_is_a_failure_only_before_stopping_is_set(group, kind, is_stopping):
     calls = []
 
     def work(leadership):
         calls.append(leadership)
         if is_stopping:
             leadership.stopping.set()
-        raise SystemExit
+        raise SystemExit(1)
 
     (group["a"].on_leader if kind == "election" else group["a"].shards("mail", count=1).on_assigned)(work)
     group.run(30)
@@ -281,6 +284,91 @@ def test_an_exit_or_a_cancellation_is_not_recorded(group, call, kind):
     with pytest.raises(kind):
         call(group["a"].election("alerts"), work)
     assert rows(group["a"]) == []
+
+
+@pytest.fixture
+def frameworks(monkeypatch):
+    """Stand-ins for the command-line frameworks, which the quick tests do not install."""
+    for module in "click.exceptions", "asyncclick.exceptions", "typer":
+        monkeypatch.setitem(sys.modules, module, SimpleNamespace(Exit=type("Exit", (RuntimeError,), {})))
+
+
+def exit_request(module, code):
+    request = sys.modules[module].Exit()
+    request.exit_code = code
+    return request
+
+
+def group_of(*errors):
+    module = builtins if sys.version_info >= (3, 11) else pytest.importorskip("exceptiongroup")
+    return module.BaseExceptionGroup("tasks", errors)
+
+
+class Exit(RuntimeError):
+    """An unrelated exception that resembles Click's."""
+
+    exit_code = 0
+
+
+#: How to create each exception, and whether it is a failure.
+EXITS = {
+    "click": (lambda: exit_request("click.exceptions", 0), False),
+    "click with an error": (lambda: exit_request("click.exceptions", 2), True),
+    "asyncclick": (lambda: exit_request("asyncclick.exceptions", 0), False),
+    "typer": (lambda: exit_request("typer", 0), False),
+    "typer with an error": (lambda: exit_request("typer", 1), True),
+    "unrelated": (Exit, True),
+    "group": (lambda: group_of(group_of(exit_request("click.exceptions", 0))), False),
+    "group with an error": (lambda: group_of(exit_request("click.exceptions", 0), OSError()), True),
+}
+BACKGROUND_EXITS = {
+    **EXITS,
+    "sys.exit()": (SystemExit, False),
+    "sys.exit(0)": (lambda: SystemExit(0), False),
+    "sys.exit with a message": (lambda: SystemExit(""), True),
+    "group with sys.exit()": (lambda: group_of(SystemExit()), False),
+}
+
+
+@each_call
+@pytest.mark.parametrize("case", EXITS)
+def test_a_request_to_exit_with_status_0_reaches_the_caller_without_a_record(group, frameworks, call, case):
+    create, is_failure = EXITS[case]
+    error = create()
+
+    def work(leadership):
+        raise error
+
+    with pytest.raises(type(error)):
+        call(group["a"].election("alerts"), work)
+    assert bool(rows(group["a"])) == is_failure
+
+
+@pytest.mark.parametrize("kind", ["election", "shard"])
+@pytest.mark.parametrize("case", BACKGROUND_EXITS)
+def test_background_work_that_exits_with_status_0_is_retried_without_a_record(group, frameworks, kind, case):
+    create, is_failure = BACKGROUND_EXITS[case]
+    error = create()
+    calls = []
+
+    def work(leadership):
+        calls.append(leadership)
+        raise error
+
+    (group["a"].on_leader if kind == "election" else group["a"].shards("mail", count=1).on_assigned)(work)
+    group.run(30)
+    assert 1 < len(calls) < 10, "the retry delay applies"
+    assert bool(rows(group["a"])) == is_failure
+
+
+def test_a_failed_cleanup_is_recorded_after_an_exit_with_status_0(group):
+    election = group["a"].election("beat")
+    election.on_elected(lambda: sys.exit(0))
+    election.on_revoked(lambda: 1 / 0)
+    election.volunteer()
+    group.run(5)
+    [row] = rows(group["a"])
+    assert row["error"].startswith("ZeroDivisionError")
 
 
 @each_call

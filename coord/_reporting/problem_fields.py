@@ -24,6 +24,17 @@ def problem_fields(facts: Facts) -> dict[str, Any]:
     }
 
 
+def with_problems_of(report: Mapping[str, Any], facts: Facts) -> dict[str, Any]:
+    """Return `report` with the problems of `facts` before its own. If it has a list `unchecked`, that list stays."""
+    added = problem_fields(facts)
+    return {
+        **report,
+        "problems": [*added["problems"], *report.get("problems", ())][:LISTED_MAX],
+        "problem_count": added["problem_count"] + report.get("problem_count", len(report.get("problems", ()))),
+        "unchecked": report.get("unchecked", added["unchecked"]),
+    }
+
+
 def problems_in(report: Mapping[str, Any]) -> list[Problem]:
     """Return the problems that a report lists. Those of 0.5.0 have only a kind, a name and a text."""
     return [

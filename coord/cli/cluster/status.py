@@ -18,8 +18,8 @@ from typing import NamedTuple
 from coord._backends.control.client import ControlClient
 from coord._backends.control.errors import OK, USAGE, CommandError
 from coord._platform.clock import clock
-from coord._reporting.facts import Facts
-from coord._reporting.problem_fields import problem_fields
+from coord._reporting.facts import Facts, members_in
+from coord._reporting.problem_fields import problem_fields, with_problems_of
 from coord.cli.cluster.status_output import Reply, etcd_json, etcd_lines, for_json, member_lines, rank
 from coord.cli.connection.selection import Selection, selected
 from coord.cli.connection.takeover import MemberConnection, is_member_gone
@@ -44,6 +44,8 @@ class _StartFailed(CommandError):
     def __init__(self, path: str, at: float, error: str) -> None:
         super().__init__(f"no node is listening in {path}. Its member failed to start at {zoned_time(at)}: {error}")
         self.as_json = {"data_dir": path, "at": at, "error": error}
+        # The directory stands for the group, whose name is unknown if the identity file is damaged.
+        self.facts = Facts(group=path, unreachable=f"The member failed to start at {zoned_time(at)}: {error}")
 
 
 class _Source(NamedTuple):
@@ -209,12 +211,18 @@ def _poll(pollers: Sequence[_Poller], timeout: float, *, awaits_takeover: bool =
 
 
 def _add_problems(pollers: Sequence[_Poller], timeout: float) -> None:
-    """Add the group's problems to each reply, according to the best informed node. Older releases cannot list them."""
+    """Add the group's problems to each reply, according to the best informed node.
+
+    Older releases cannot list problems, but their status shows a lost quorum.
+    """
     replies = {each: each.result for each in pollers if isinstance(each.result, dict) and not each.result.get("spare")}
     able = [each for each, reply in replies.items() if "problems" in reply.get("operations", ())]
     if not able:
         for reply in replies.values():
             reply["unchecked"] = problem_fields(Facts())["unchecked"]
+            if not reply["quorum_ok"]:
+                members = members_in({**reply, "node": reply["name"]})
+                reply.update(with_problems_of(reply, Facts(group=reply["group"], members=members)))
         return
     best = max(able, key=lambda each: rank(replies[each]))
     try:
@@ -265,12 +273,18 @@ def _watch(source: _Source, results: Round, args: argparse.Namespace) -> None:
 def _print(source: _Source, results: Round, form: str) -> None:
     replies = _replies(results)
     if form == "json":
-        failed = [result.as_json for result in results if isinstance(result, _StartFailed)]
-        more = {"start_errors": failed} if failed else {}
+        failed = [result for result in results if isinstance(result, _StartFailed)]
         # Scripts expect a reply's fields in every line, so the errors get their own line only if no node replied.
         for reply in replies:
-            print_json({**source.as_json(reply), **more})
-        if more and not replies:
-            print_json(more)
+            print_json(_with_start_errors(source.as_json(reply), failed))
+        if failed and not replies:
+            print_json(_with_start_errors({}, failed))
     elif replies:
         print("\n".join(source.lines(replies)))
+
+
+def _with_start_errors(record: Reply, failed: Sequence[_StartFailed]) -> Reply:
+    """Add each failed start to a line of JSON. It is also a problem, because monitoring scripts check only those."""
+    for failure in reversed(failed):
+        record = with_problems_of(record, failure.facts)
+    return {**record, "start_errors": [failure.as_json for failure in failed]} if failed else record

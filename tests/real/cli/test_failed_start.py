@@ -109,7 +109,7 @@ def test_both_commands_print_the_error(path, workdir):
     line = error_line(1, "status", "-d", str(path))
     assert text in line and time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(at)) in line
     expected = [{"data_dir": str(path), "at": at, "error": text}]
-    assert json.loads(run("status", "-d", str(path), "-o", "json").stdout) == {"start_errors": expected}
+    assert json.loads(run("status", "-d", str(path), "-o", "json").stdout)["start_errors"] == expected
     with node(workdir / "other"):
         done = run("status", "-d", str(path), "-d", str(workdir / "other"), "-o", "json")
     reply = json.loads(done.stdout)
@@ -118,6 +118,26 @@ def test_both_commands_print_the_error(path, workdir):
     assert text in found["last start"]["found"]
     assert found["data"]["mark"] == ERROR and "is damaged" in found["data"]["found"]
     assert "another member" not in found["data"]["found"]
+
+
+@pytest.mark.parametrize("flags", [(), ("--watch",)])
+def test_a_failed_start_is_a_problem_in_the_json(path, flags):
+    fail_to_start(path, OSError("the cause"))
+    done = run("status", "-d", str(path), "-o", "json", *flags)
+    record = json.loads(done.stdout)
+    [problem] = record["problems"]
+    assert (done.returncode, record["problem_count"]) == (1, 1)
+    assert problem.keys() == {"kind", "name", "text", "remedy", "severity", "scope"}
+    assert (problem["kind"], problem["name"], problem["severity"]) == ("unreachable", str(path), "critical")
+    assert "the cause" in problem["text"] and record["unchecked"]
+
+
+def test_a_failed_start_is_a_problem_in_the_reply_of_another_member(path, workdir):
+    fail_to_start(path, OSError("the cause"))
+    with node(workdir / "other"):
+        reply = json.loads(run("status", "-d", str(path), "-d", str(workdir / "other"), "-o", "json").stdout)
+    assert (reply["role"], reply["problems"][0]["name"]) == ("leader", str(path))
+    assert reply["problem_count"] == len(reply["problems"])
 
 
 def test_doctor_verifies_a_group_that_only_the_application_names(workdir):

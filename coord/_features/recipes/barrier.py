@@ -77,7 +77,8 @@ class Barrier:
         Returns False after the timeout if the barrier still exists or the group is unreachable.
 
         timeout: -1 waits forever. None or no argument means `default_timeout` (10 s). If a call without the argument
-            returns False, coord logs a warning once.
+            returns False, coord logs a warning once. A correct `while not barrier.wait()` loop also gets that
+            warning, unless it passes a timeout.
         """
         return call_barrier_wait(self._wait_within, timeout, "wait", self.name)
 

@@ -2,8 +2,6 @@
 
 Only a failure is written, so healthy work costs nothing. Readers infer a recovery from the absence of a newer failure.
 That also holds if the successor runs an older release, or if the work was removed. No retry delay depends on a record.
-
-A request to exit with status 0 is not a failure, so it is not recorded.
 """
 
 from __future__ import annotations
@@ -61,8 +59,6 @@ def record_failure(
 
     Blocks briefly, but not beyond the lease, when the work would count as stuck. Logs a write that fails.
     """
-    if is_clean_exit(error):
-        return
     if not leadership.held():
         return  # the loss probably caused the error, and a successor may already be working
     failure = _new_failure(caller, loop, leadership, describe(error), traceback_of(error), item, ran=ran, retry=retry)
@@ -73,6 +69,7 @@ def record_raised(caller: Caller, loop: Loop, work: Work, leadership: Leadership
     """Record that `work` raised `error`, which its caller is about to receive. Blocks like `record_failure`.
 
     The caller may handle the exception, so a write that fails is not logged, and only an interrupt is raised.
+    A request to exit with status 0 is not a failure here, unlike in a hook, where it ends nothing and is retried.
     """
     if is_clean_exit(error):
         return

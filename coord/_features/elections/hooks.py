@@ -20,7 +20,6 @@ from coord._features.running.enclosing import working_under
 from coord._features.work import AsyncHook, NotStarted, WorkCall
 from coord._features.work_failures import record_failure
 from coord._platform.callbacks import is_async, name_of
-from coord._platform.exit_requests import is_clean_exit
 from coord._platform.logs import Log
 from coord._platform.threads import Dispatcher
 from coord._records.names import election_lock
@@ -80,8 +79,6 @@ class _Progress:
     running: Hook | None = None
     #: The term ended before its first hook was called, so the `on_revoked` hooks have nothing to undo.
     is_skipped: bool = False
-    #: A hook has ended the term with a request to exit with status 0, which leaves no record.
-    has_exited: bool = False
 
 
 class Hooks:
@@ -190,7 +187,6 @@ class Hooks:
             finally:
                 progress.running = None
             if error is not None:
-                progress.has_exited = is_clean_exit(error)
                 self._campaign.end_term(term, has_failed=True)
                 self._record(term, error, ran=term.loop.clock() - started, retry=term.loop.engine.options.session_ttl)
         if may_work(leadership):
@@ -200,8 +196,7 @@ class Hooks:
         term = progress.term
         for hook in () if progress.is_skipped else self.of_kind["on_revoked"]:
             error = self._call(term, "on_revoked", hook, lambda: True, term.reason)
-            # A failed cleanup must not replace the record of its cause.
-            if error is not None and (progress.has_exited or not term.has_failed):
+            if error is not None and not term.has_failed:  # a failed cleanup must not replace the record of its cause
                 self._record(term, error, ran=0.0, retry=0.0)
 
     def _call_jeopardy(self, term: Term) -> None:

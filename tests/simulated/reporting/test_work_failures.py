@@ -196,14 +196,14 @@ def test_the_count_starts_again_after_a_recovery(group):
 
 @pytest.mark.parametrize("kind", ["election", "shard"])
 @pytest.mark.parametrize("is_stopping", [False, True])
-def test_sys_exit_with_an_error_is_a_failure_only_before_stopping_is_set(group, kind, is_stopping):
+def test_sys_exit_is_a_failure_only_before_stopping_is_set(group, kind, is_stopping):
     calls = []
 
     def work(leadership):
         calls.append(leadership)
         if is_stopping:
             leadership.stopping.set()
-        raise SystemExit(1)
+        raise SystemExit
 
     (group["a"].on_leader if kind == "election" else group["a"].shards("mail", count=1).on_assigned)(work)
     group.run(30)
@@ -319,14 +319,8 @@ EXITS = {
     "typer with an error": (lambda: exit_request("typer", 1), True),
     "unrelated": (Exit, True),
     "group": (lambda: group_of(group_of(exit_request("click.exceptions", 0))), False),
-    "group with an error": (lambda: group_of(exit_request("click.exceptions", 0), OSError()), True),
-}
-BACKGROUND_EXITS = {
-    **EXITS,
-    "sys.exit()": (SystemExit, False),
-    "sys.exit(0)": (lambda: SystemExit(0), False),
-    "sys.exit with a message": (lambda: SystemExit(""), True),
     "group with sys.exit()": (lambda: group_of(SystemExit()), False),
+    "group with an error": (lambda: group_of(exit_request("click.exceptions", 0), OSError()), True),
 }
 
 
@@ -342,33 +336,6 @@ def test_a_request_to_exit_with_status_0_reaches_the_caller_without_a_record(gro
     with pytest.raises(type(error)):
         call(group["a"].election("alerts"), work)
     assert bool(rows(group["a"])) == is_failure
-
-
-@pytest.mark.parametrize("kind", ["election", "shard"])
-@pytest.mark.parametrize("case", BACKGROUND_EXITS)
-def test_background_work_that_exits_with_status_0_is_retried_without_a_record(group, frameworks, kind, case):
-    create, is_failure = BACKGROUND_EXITS[case]
-    error = create()
-    calls = []
-
-    def work(leadership):
-        calls.append(leadership)
-        raise error
-
-    (group["a"].on_leader if kind == "election" else group["a"].shards("mail", count=1).on_assigned)(work)
-    group.run(30)
-    assert 1 < len(calls) < 10, "the retry delay applies"
-    assert bool(rows(group["a"])) == is_failure
-
-
-def test_a_failed_cleanup_is_recorded_after_an_exit_with_status_0(group):
-    election = group["a"].election("beat")
-    election.on_elected(lambda: sys.exit(0))
-    election.on_revoked(lambda: 1 / 0)
-    election.volunteer()
-    group.run(5)
-    [row] = rows(group["a"])
-    assert row["error"].startswith("ZeroDivisionError")
 
 
 @each_call

@@ -187,8 +187,12 @@ def test_a_dialer_reads_fairly_from_all_servers(start: Make) -> None:
     for name in servers:
         assert [frame for route, frame in client.arrived if route == name.encode()] == [b"%d" % n for n in range(200)]
     client.transport.set_peers({"a": servers["a"].transport.address})
-    assert servers["b"].transport.reply(servers["b"].arrived[0][0], b"late") in (True, False)
-    poll_for(0.1, *everybody)
+    removed = servers["b"]
+    # Replies succeed until the server notices that the client has closed the connection.
+    until(
+        lambda: (b"b", b"late") in client.arrived or not removed.transport.reply(removed.arrived[0][0], b"late"),
+        *everybody,
+    )
     assert (b"b", b"late") not in client.arrived, "a frame arrived from a server that was removed"
 
 

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 import zmq
 
-from coord.transports import incoming
+from coord.transports import incoming, zeromq
 from coord.transports.poller import wait_readable
 from coord.transports.zeromq import REJECTIONS_CHECK_SECONDS, REJECTIONS_PER_CHECK, ZeroMQTransport
 from support.transport_harness import (
@@ -303,10 +303,11 @@ def test_failed_handshakes_are_counted(victim: tuple[Member, Member], dealer: zm
 
 
 def test_descriptors_are_left_to_the_rest_of_the_process(
-    victim: tuple[Member, Member], monkeypatch: pytest.MonkeyPatch
+    request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """When file descriptors run short, connections that have sent nothing are closed to make room for new ones."""
-    member, peer = victim
+    monkeypatch.setattr(zeromq, "HANDSHAKE_TIMEOUT_MS", 3_600_000)  # otherwise libzmq would soon close them anyway
+    member, peer = request.getfixturevalue("victim")
     assert_serves(member, peer)
     with socket.socket() as newest:
         allowed = newest.fileno() + 250
@@ -316,7 +317,7 @@ def test_descriptors_are_left_to_the_rest_of_the_process(
         intruders.append(dial(member))
         member.iterate(timeout=0.0)
     until(lambda: member.transport.dropped()["descriptors"] > 10, member)
-    assert intruders[0].recv(1 << 16) is not None
+    # The oldest connection is closed first. If it stayed open, `recv` would raise TimeoutError.
     intruders[0].settimeout(MAX_WAIT)
     while intruders[0].recv(1 << 16):
         continue
@@ -355,19 +356,26 @@ def test_frames_that_a_peer_sends_back_are_rate_limited(tcp_harness: TransportHa
         until(lambda: a.kinds("b") == ["up"], a)
         assert a.transport.send("b", b"hello")
         identity, _ = router.recv_multipart()
-        refused = False
         started = time.monotonic()
         for _ in range(2000):
-            try:
-                router.send_multipart([identity, b"x" * 4000], zmq.NOBLOCK)
-            except zmq.Again:
-                refused = True
-                break
+            router.send_multipart([identity, b"x" * 4000])  # a ROUTER drops the frame if its queue is full
             a.iterate(timeout=0.0)
+        until(lambda: bool(a.frames), a)
         poll_for(0.1, a)
         checks = 1 + (time.monotonic() - started) / REJECTIONS_CHECK_SECONDS
-        assert 0 < len(a.frames) <= checks * REJECTIONS_PER_CHECK
-        assert refused or a.kinds("b")[-1] in ("up", "down")
+        assert len(a.frames) <= checks * REJECTIONS_PER_CHECK
+        # The member now reads nothing. 200 MB exceed the kernel's buffers, so only an unbounded queue takes them all.
+        router.setsockopt(zmq.ROUTER_MANDATORY, 1)
+        router.setsockopt(zmq.SNDTIMEO, 200)
+
+        def fill_the_queue() -> None:
+            for _ in range(50_000):
+                router.send_multipart([identity, b"x" * 4000])
+
+        with pytest.raises(zmq.ZMQError) as refusal:
+            fill_the_queue()
+        # A full queue also blocks the heartbeats, which may end the connection first.
+        assert refusal.value.errno in (zmq.EAGAIN, zmq.EHOSTUNREACH)
 
 
 def test_close_returns_after_a_flapping_peer_has_filled_the_monitor_queue() -> None:

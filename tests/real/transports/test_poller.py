@@ -111,13 +111,18 @@ def test_a_wake_just_before_the_sleep_is_not_lost() -> None:
     poller.close()
 
 
-def test_a_poll_returns_after_many_unread_wake_ups(poller: Poller) -> None:
+@pytest.mark.parametrize("has_ctypes", [True, False], ids=["ctypes", "os.write"])
+def test_a_poll_returns_after_many_unread_wake_ups(
+    poller: Poller, has_ctypes: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The file descriptor buffers a limited number of wake-ups. Any that do not fit are redundant."""
-    poller._parked = True
-    for _ in range(70_000 // 8 + 10):
+    if not has_ctypes:
+        monkeypatch.setattr(nonblocking, "_write", None)
+    assert not os.get_blocking(poller._ends.write_fd), "a write to a full pipe would hang while it holds the GIL"
+    for _ in range(70_000 // 8):  # a pipe holds 64 KiB, and a wake-up has 8 bytes
+        poller.park()  # only the first wake-up after this call writes
         poller.wake()
-    poller._parked = False
-    poller._woken = False
+    poller._woken = False  # the file descriptor alone must end the poll
     started = time.monotonic()
     poller.poll(MAX_WAIT * 3)
     assert time.monotonic() - started < MAX_WAIT

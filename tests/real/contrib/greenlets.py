@@ -6,18 +6,15 @@ Run it with `python -m gevent.monkey --module real.contrib.greenlets DIRECTORY`.
 from __future__ import annotations
 
 import sys
-import time
 from dataclasses import replace
 
 import gevent
 
 import coord
 from coord._backends.shared import SharedBackend
+from real.opening.helper_processes import serves_while_the_gil_is_held
 from support.node_group import QUICK
 from support.waiting import until
-
-#: Seconds for which one greenlet is CPU-bound and blocks all others.
-_BUSY_SECONDS = 1.5
 
 
 class Ticks:
@@ -82,11 +79,8 @@ def main(directory: str) -> None:
         led: list[int] = []
         node.on_leader(lambda leadership: led.append(leadership.token))
         until(lambda: led, "the node leads")
-        # The election timeout of QUICK is much shorter, so a member on a thread of this process would lose leadership.
-        term, until_then = node.status().term, time.monotonic() + _BUSY_SECONDS
-        while time.monotonic() < until_then:
-            pass
-        say("a CPU-bound greenlet causes no election", node.status().term == term and len(led) == 1)
+        say("the member serves while a greenlet blocks all others", serves_while_the_gil_is_held(directory))
+        say("the node was elected once", node.config.get("from outside", linearizable=True) and len(led) == 1)
     say("stopped", True)
 
 

@@ -22,7 +22,8 @@ def test_gevent(directory: Path) -> None:
         "greenlets excluded each other: True",
         "threads are served as well: True",
         "a greenlet watches: seen",
-        "a CPU-bound greenlet causes no election: True",
+        "the member serves while a greenlet blocks all others: True",
+        "the node was elected once: True",
         "stopped: True",
     ]
 

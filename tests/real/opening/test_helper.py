@@ -29,7 +29,7 @@ from coord._platform import gil, spawn
 from coord._platform.processes import open_process, this_process
 from real.opening.fixtures import Opener
 from real.opening.harness import SMALL, ManyProcesses
-from real.opening.helper_processes import gone
+from real.opening.helper_processes import gone, serves_while_the_gil_is_held
 from support.command_line import Process
 from support.waiting import MAX_WAIT, until
 
@@ -269,28 +269,11 @@ def test_the_helper_exits_when_its_worker_is_killed(directory: Path, how: signal
         until(lambda: other.call("runs"), "the other worker runs the member")
 
 
-def test_a_busy_application_causes_no_election(opened: Opener) -> None:
-    """The application's threads hold the GIL for longer than the election timeout."""
-    options = coord.Options(heartbeat=0.04, election_timeout=(0.2, 0.4), **SMALL)
-    one = opened("a", mode="process", options=options)
-    term = one.status().term
-    over = threading.Event()
-
-    def compute() -> None:
-        while not over.is_set():
-            sum(range(3_000_000))  # holds the GIL until it returns
-
-    threads = [threading.Thread(target=compute) for _ in range(4)]
-    for thread in threads:
-        thread.start()
-    try:
-        for number in range(2):
-            one.config["k"] = number
-    finally:
-        over.set()
-        for thread in threads:
-            thread.join()
-    assert one.status().term == term
+def test_the_member_serves_while_the_application_holds_the_gil(opened: Opener, directory: Path) -> None:
+    """The same loop sends the heartbeats, so a busy application causes no election."""
+    one = opened("a", mode="process")
+    assert serves_while_the_gil_is_held(directory / "data")
+    assert one.config.get("from outside", linearizable=True)
 
 
 def test_the_member_config_survives_serialization(tmp_path: Path) -> None:

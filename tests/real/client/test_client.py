@@ -498,18 +498,29 @@ def test_the_loss_of_the_quorum_is_reported(three: ClientGroup) -> None:
 
 def test_an_election_between_clients_and_members(three: ClientGroup) -> None:
     one, other = three.client("one"), three.client("other")
-    observed: list[str | None] = []
-    observation = other.election("job").observe(lambda leader: observed.append(None if leader is None else leader.name))
+    observed: list[tuple[str, Any] | None] = []
+    observation = other.election("job").observe(lambda leader: observed.append(leader and (leader.name, leader.value)))
+    expected: list[tuple[str, Any] | None] = []
+
+    def expect(update: tuple[str, Any] | None) -> None:
+        """Wait for each update, because a slow observer gets only the latest."""
+        expected.append(update)
+        until(lambda: len(observed) >= len(expected), f"the observer to get {update}")
+        assert observed == expected
+
+    expect(None)
     with one.election("job", value={"port": 1}).lead(timeout=MAX_WAIT) as leadership:
         assert leadership.held()
         leader = until(lambda: other.election("job").leader(), "the attached member to apply the election")
         assert (leader.name, leader.value) == ("one", {"port": 1})
+        expect(("one", {"port": 1}))
         leadership.update_value({"port": 2})
         until(lambda: (found := other.election("job").leader()) and found.value == {"port": 2}, "the new value")
+        expect(("one", {"port": 2}))
+    expect(None)
     with other.election("job").lead(timeout=MAX_WAIT):
-        until(lambda: observed[-1:] == ["other"], "the observer to see the second leader")
-    until(lambda: observed[-1] is None, "the observer to see that there is no leader")
-    assert [name for name in observed if name] == ["one", "other"] or observed.count("one") >= 1
+        expect(("other", None))
+    expect(None)
     observation.close()
 
 

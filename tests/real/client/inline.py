@@ -26,14 +26,26 @@ def engine(coordinator):
 
 @contextmanager
 def blocked_loop(coordinator):
-    """Block the coordinator's background thread. This uses a timer, because lock calls wait for posted functions."""
-    arrived, go_on = threading.Event(), threading.Event()
-    coordinator._caller.running_loop().later(0, lambda: (arrived.set(), go_on.wait(3 * MAX_WAIT)))
+    """Block the coordinator's background thread. This uses a timer, because lock calls wait for posted functions.
+
+    The thread resumes after a deadline, so that a call that wrongly waits for it fails the test instead of hanging.
+    """
+    arrived = threading.Event()
+    go_on = threading.Event()
+    expired = threading.Event()
+
+    def block():
+        arrived.set()
+        if not go_on.wait(3 * MAX_WAIT):
+            expired.set()
+
+    coordinator._caller.running_loop().later(0, block)
     assert arrived.wait(MAX_WAIT)
     try:
         yield
     finally:
         go_on.set()
+    assert not expired.is_set(), "a call waited for the blocked background thread"
 
 
 def assert_nothing_is_left(client):

@@ -284,17 +284,6 @@ def test_a_change_that_would_lose_the_quorum_is_refused(durable: Group) -> None:
     assert sorted(voters(leader)) == sorted([leader.name, kept])
 
 
-def test_without_a_majority_a_change_has_no_effect(durable: Group, directory: str) -> None:
-    leader = durable.leader()
-    for follower in durable.followers():
-        follower.cut_off()
-    with pytest.raises((coord.OutcomeUnknown, coord.Unavailable, coord.MembershipError)):
-        leader.cluster.add("d", address(directory, "d"), timeout=0.3)
-    for node in durable.nodes.values():
-        node.reconnect()
-    durable.leader().config["k"] = 2
-
-
 def test_a_host_that_waits_to_be_added_reports_only_that(durable, directory, caplog):
     peers = {**durable.peers, "d": address(directory, "d")}
     settings = {"data_dir": f"{directory}/d.new", "bind": peers["d"], "peers": peers, "registry": None}

@@ -7,6 +7,7 @@ import os
 import subprocess
 import sys
 import threading
+import time
 import weakref
 from pathlib import Path
 from unittest import mock
@@ -23,7 +24,9 @@ from support.waiting import MAX_WAIT, until
 def test_members_exclude_each_other(kill: bool) -> None:
     with Group() as group:
         group.leader()
-        inside, worst, tokens = [0], [0], []
+        holds: list[coord.Hold] = []
+        tokens: list[int] = []
+        holders_at_once: list[int] = []
         errors: list[coord.CoordError] = []
 
         def work(node: coord.Node) -> None:
@@ -32,9 +35,10 @@ def test_members_exclude_each_other(kill: bool) -> None:
                 try:
                     with lock as hold:
                         tokens.append(hold.token)
-                        inside[0] += 1
-                        worst[0] = max(worst[0], inside[0])
-                        inside[0] -= 1
+                        holds.append(hold)
+                        time.sleep(0.005)  # without a pause, no other thread would run during the hold
+                        # A killed member's thread may still be in its block, so only valid holds count.
+                        holders_at_once.append(sum(each.held() for each in holds[:]))
                 except coord.CoordError as error:
                     errors.append(error)
 
@@ -47,7 +51,7 @@ def test_members_exclude_each_other(kill: bool) -> None:
         for thread in threads:
             thread.join(MAX_WAIT)
             assert not thread.is_alive()
-        assert worst == [1]
+        assert max(holders_at_once) == 1
         assert tokens == sorted(set(tokens))
         if kill:
             # The leader was killed between two holds, during a hold, or during a release.

@@ -145,10 +145,18 @@ def test_a_newer_state_is_refused_by_its_version() -> None:
     assert machine.applied_index == 0
 
 
-@pytest.mark.parametrize("readers", [records._HEADER_READERS, directory._READERS, snapshots._READERS, state._READERS])
-def test_the_newest_format_has_a_reader(readers: dict[int, object]) -> None:
+@pytest.mark.parametrize(
+    ("readers", "newest"),
+    [
+        pytest.param(records._HEADER_READERS, records.FORMAT_VERSION, id="segment"),
+        pytest.param(directory._READERS, directory.FORMAT_VERSION, id="identity"),
+        pytest.param(snapshots._READERS, snapshots.FORMAT_VERSION, id="snapshot"),
+        pytest.param(state._READERS, state.FORMAT_VERSION, id="state"),
+    ],
+)
+def test_the_newest_format_has_a_reader(readers: dict[int, object], newest: int) -> None:
     """Each format has a table of readers by version. The newest version is the one that coord writes."""
-    assert max(readers) in (records.FORMAT_VERSION, directory.FORMAT_VERSION, state.FORMAT_VERSION)
+    assert max(readers) == newest
 
 
 def test_an_older_version_is_read_by_its_own_reader(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -278,10 +278,19 @@ def test_a_timely_beat_keeps_the_session_and_infinity_disables_the_check(group: 
     assert victim.session.state == VALID
 
 
-@pytest.mark.parametrize("within", [0, -1.0, "1", True and "yes", float("nan")])
+@pytest.mark.parametrize("within", [0, -1.0, "1", False, float("nan")])
 def test_an_invalid_beat_is_rejected(group: Group, within: Any) -> None:
     with pytest.raises(ValueError, match="within="):
         group["a"].session.beat(within)
+
+
+def test_a_beat_of_true_counts_as_one_second(group: Group) -> None:
+    """Released versions accept a bool, so rejecting it would break applications."""
+    settled(group)
+    victim = followers(group)[0]
+    victim.session.beat(True)
+    loop = victim._caller.running_loop()
+    assert loop.engine.own.beat_by - loop.clock() == pytest.approx(1.0)
 
 
 # ---------------------------------------------------------------------------------------------------------------------

@@ -345,16 +345,17 @@ def test_a_recently_active_member_is_probed_again() -> None:
 
 
 def test_a_new_leader_does_not_yet_know_which_members_are_reachable() -> None:
+    """A new leader assumes that it has just had contact with every member. That must not count as a response."""
     cluster = group("a", "b", "c")
     cluster.crash("a")
     cluster.crash("c")
     cluster.restart("c")
     leader = cluster.elect("b")
-    cluster.crash("c")
-    leader.now = cluster.now
-    if leader.core.is_established_leader:
-        verdict = ask(leader, REMOVE, "a", cluster=cluster)
-        assert verdict.index or verdict.again
+    assert leader.core.is_established_leader
+    verdict = ask(leader, REMOVE, "c")
+    assert (verdict.index, verdict.again) == (0, True)
+    assert "there is no answer from a" in verdict.reason
+    assert ask(leader, REMOVE, "a", cluster=cluster).index
 
 
 def test_the_last_voter_stays() -> None:

@@ -82,6 +82,8 @@ def a_change_waits_for_the_leaders_first_commit(seed: int) -> None:
     sim = GroupSimulation(seed, quiet(sync_time=0.01))
     first = leader_of(sim)
     add_voter(sim, first, "d")
+    # The followers must learn that this change is committed, or the next leader would refuse because of it.
+    let_pass(sim, 1.0)
     out(sim, first.name)
 
     def elected() -> list[SimProcess]:
@@ -91,8 +93,7 @@ def a_change_waits_for_the_leaders_first_commit(seed: int) -> None:
     second = elected()[0]
     sim.network.cut(between([second.name], others(sim, second.name)))
     core = second.replica.core
-    if core.is_established_leader:
-        return
+    assert not core.is_established_leader, "the leader committed an entry before it was partitioned"
     target = next(name for name in others(sim, first.name, second.name))
     before = core.history.latest_index
     order = ask(sim, second, REMOVE, target, force=True)
@@ -153,8 +154,7 @@ def one_far_behind_does_not_vote_yet(seed: int) -> None:
     sim.revive("d")
     carried_out(sim, ask(sim, leader, ADD, "d", "d"))
     until(sim, lambda: leader.replica.core.membership.members["d"].incarnation, "the leader knows d's incarnation")
-    if votes(sim, "d", leader):
-        return
+    assert not votes(sim, "d", leader), "d became a voter before it was partitioned"
     sim.network.cut(between(["d"], others(sim, "d")))
     out(sim, others(sim, leader.name, "d")[0])
     sim.write(leader, 30)

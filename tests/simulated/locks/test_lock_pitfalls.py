@@ -32,7 +32,7 @@ def replica_of(node: coord.Node) -> Any:
     return node._caller.running_loop().engine
 
 
-def test_opening_a_session_is_retried_if_the_queue_was_full(group: Group) -> None:
+def test_opening_a_session_is_retried_after_max_sessions_refused_it(group: Group) -> None:
     replica = replica_of(group.followers()[0])
     tried: list[float] = []
     replica.restart_outbox = lambda: tried.append(group.now)

@@ -19,6 +19,8 @@ from support.ports import free_addresses
 
 #: One direction between two members: the sender and the receiver.
 Way = tuple[str, str]
+#: The programs that `Namespaces` runs, from iproute2 and util-linux.
+_TOOLS = ("ip", "ss", "unshare", "nsenter")
 
 
 class Network:
@@ -251,11 +253,28 @@ class Namespaces(Network):
         return done.stdout
 
 
+def why_not_installed(*programs: str) -> str:
+    """Return a reason to skip that names the missing programs, or "" if all are installed."""
+    missing = [program for program in programs if shutil.which(program) is None]
+    return f"not installed: {', '.join(missing)}" if missing else ""
+
+
+def why_no_namespaces() -> str:
+    """Return the reason to skip a test that needs network namespaces, or "" if they work.
+
+    A missing program can be installed, so that reason does not start with "platform: ". See `support.skips`.
+    """
+    if namespaces_allowed():
+        return ""
+    missing = why_not_installed(*_TOOLS) if os.geteuid() == 0 else ""
+    return missing or "platform: network namespaces need root on Linux, and are not permitted here"
+
+
 def namespaces_allowed() -> bool:
     """Return whether this machine can create, connect and partition network namespaces."""
     if os.environ.get("COORD_FAULTS_NETWORK") == "proxies":
         return False
-    if os.geteuid() != 0 or not all(shutil.which(tool) for tool in ("ip", "ss", "unshare", "nsenter")):
+    if os.geteuid() != 0 or why_not_installed(*_TOOLS):
         return False
     try:
         network = Namespaces("ab")

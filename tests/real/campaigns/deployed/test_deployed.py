@@ -9,7 +9,7 @@ import pytest
 from real.campaigns.deployed import injection
 from real.campaigns.deployed.campaign import run
 from real.campaigns.deployed.injection import FAULTS
-from support.namespaces import namespaces_allowed
+from support.namespaces import why_no_namespaces
 
 # The load fills two cores, and its writes do not slow down when the group does. With a fifth of that CPU time, no read
 # meets its timeout. Linux also shares the CPU equally among sessions, so the four hosts would starve other tests.
@@ -25,8 +25,8 @@ ONE_OF_EACH_FAMILY = (
 
 @pytest.fixture(autouse=True)
 def needs_namespaces() -> None:
-    if not namespaces_allowed():
-        pytest.skip("platform: network namespaces need root, iproute2 and util-linux")
+    if reason := why_no_namespaces():
+        pytest.skip(reason)
 
 
 def test_a_deployment_survives_a_partition_a_reset_a_kill_and_a_pause(tmp_path: Path) -> None:

@@ -10,7 +10,7 @@ import pytest
 
 from real.campaigns.drill.injections import ONE_HOST_FAULTS, ROUNDS, choose
 from support.checkout import TESTS
-from support.namespaces import namespaces_allowed
+from support.namespaces import why_no_namespaces
 from support.waiting import until
 
 SHELL_REPAIRS = {
@@ -43,8 +43,8 @@ def repair(drill, fault, host):
 @pytest.mark.posix
 @pytest.mark.parametrize("number", ROUNDS)
 def test_the_check_fails_until_the_fault_is_repaired(number):
-    if not namespaces_allowed():
-        pytest.skip("platform: network namespaces need root on Linux")
+    if reason := why_no_namespaces():
+        pytest.skip(reason)
     fault, index = choose(number, seed=0)
     host = f"web-{index + 1}"
     command = Path(subprocess.check_output([sys.executable, TESTS, "drill", str(number)], text=True).strip())

@@ -7,14 +7,14 @@ import sys
 from functools import partial
 
 from real.campaigns.command import Runner, matches, print_row, table
-from real.campaigns.faults.scenarios import HEAD, Scenario, network_for, run, scenarios
+from real.campaigns.faults.scenarios import HEAD, Scenario, network_for, reason_to_skip, run, scenarios
 
 
 def attempt(runner: Runner, one: Scenario) -> list[str]:
-    """Run a scenario if its network is permitted, and return its row of the table."""
+    """Run a scenario if this machine can, and return its row of the table."""
+    if reason := reason_to_skip(one):
+        return [one.name, *([""] * (len(HEAD) - 2)), f"SKIPPED: {reason}"]
     network = network_for(one.network)
-    if not network:
-        return [one.name, "not permitted here", *([""] * (len(HEAD) - 2))]
     if row := runner.attempt(f"{one.name} ({network})", partial(run, one)):
         print_row(HEAD[2:], row.cells()[2:])
         return row.cells()

@@ -12,6 +12,8 @@ import json
 import os
 import random
 import subprocess
+import sys
+import tempfile
 import threading
 import time
 from collections.abc import Sequence
@@ -19,6 +21,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from coord._consensus.storage.files import OsFiles
+from support.namespaces import why_not_installed
 
 #: "well": healthy. "full": writes fail with ENOSPC. "torn": a write fails halfway. "rotten": a sync fails. "slow": a
 #: sync takes longer. "hanging": a sync blocks until the mode changes.
@@ -184,3 +187,17 @@ class SmallDisk:
         self._holder.stdin.close()
         self._holder.stdout.close()
         self._holder.wait()
+
+
+def why_no_small_disk() -> str:
+    """Return the reason to skip a scenario that needs a `SmallDisk`, or "" if this machine can mount one."""
+    if sys.platform != "linux" or os.geteuid() != 0:
+        return "platform: mounting needs root on Linux"
+    if reason := why_not_installed("unshare", "nsenter", "mount"):
+        return reason
+    with tempfile.TemporaryDirectory(prefix="coord") as directory:
+        try:
+            SmallDisk(Path(directory), "64k").close()
+        except PermissionError as error:
+            return f"platform: {error}"
+    return ""

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-import contextlib
 import shutil
 from concurrent.futures import TimeoutError as FutureTimeout
 from typing import Any
 
 import coord
-from real.campaigns.faults.disk import SmallDisk, flip_byte, written_bytes
+from real.campaigns.faults.disk import SmallDisk, flip_byte, why_no_small_disk, written_bytes
 from real.campaigns.faults.harness import QUICK, SMALL, Harness, refused_start
 from real.campaigns.faults.scenarios import scenario
+from support.namespaces import why_not_installed
 
 #: Small log segments, which a separate thread syncs.
 THREAD: dict[str, Any] = {**SMALL, "fsync": "thread"}
@@ -82,14 +82,13 @@ def all_eio(harness: Harness) -> None:
     harness.again(*harness.names)
 
 
-@scenario("fsync of the leader by the system fails: EIO, by strace", options=UNCUT)
+@scenario(
+    "fsync of the leader by the system fails: EIO, by strace",
+    options=UNCUT,
+    skip_if=lambda: why_not_installed("strace"),
+)
 def leader_strace(harness: Harness) -> None:
     """Inject EIO into the real system call, instead of using `FaultyDisk`."""
-    if shutil.which("strace") is None:
-        harness.notes.append("strace is not installed: not done")
-        with harness.fault():
-            harness.hold(0.1)
-        return
     leader = harness.leads()
     inject = "inject=fdatasync:error=EIO:when=60+"
     plain = harness[leader].prefix
@@ -209,18 +208,10 @@ def old_copy(harness: Harness) -> None:
     harness.again(follower)
 
 
-@contextlib.contextmanager
-def _small_disk(harness: Harness, name: str) -> Any:
+def _move_to_small_disk(harness: Harness, name: str) -> SmallDisk:
     """Restart the member from a copy of its files, on a small disk of its own."""
     member = harness[name]
-    try:
-        disk = SmallDisk(harness.directory / f"disk-{name}", "4m")
-    except (OSError, PermissionError) as error:
-        harness.notes.append(f"no small disk here: {error}; not done")
-        with harness.fault():
-            harness.hold(0.1)
-        yield None
-        return
+    disk = SmallDisk(harness.directory / f"disk-{name}", "4m")
     harness.cleanup.callback(disk.close)
     member.kill()
     member.copy_data(disk.path / "data")
@@ -229,42 +220,44 @@ def _small_disk(harness: Harness, name: str) -> Any:
     member.prefix = [*disk.prefix, *member.prefix]
     harness.again(name)
     harness.progress(name)
-    yield disk
+    return disk
 
 
 def _fill(harness: Harness, which: str) -> None:
     # Only a follower can move to the small disk. Leadership is transferred to it afterwards if needed.
     name = _role(harness, "follower")
-    with _small_disk(harness, name) as disk:
-        if disk is None:
-            return
-        if which == "leader":
-            harness[harness.leads()].call("transfer", to=name, timeout=10.0)
-            assert harness.leads() == name, "the leadership transfer failed"
-        with harness.fault():
-            disk.fill()
-            log = harness[name].log
-            harness.until(
-                lambda: "no room for the log" in log.read_text(errors="replace"), f"{name} logs that its disk is full"
-            )
-            if which == "leader":
-                harness.until(lambda: harness.leads() != name, f"{name}, whose disk is full, is no longer the leader")
-            harness.progress(harness.others(name))
-            disk.empty()
-        # The member resumes without a restart.
+    disk = _move_to_small_disk(harness, name)
+    if which == "leader":
+        harness[harness.leads()].call("transfer", to=name, timeout=10.0)
+        assert harness.leads() == name, "the leadership transfer failed"
+    with harness.fault():
+        disk.fill()
+        log = harness[name].log
         harness.until(
-            lambda: "the log is writable again" in log.read_text(errors="replace"),
-            f"{name} logs that it can write again",
+            lambda: "no room for the log" in log.read_text(errors="replace"), f"{name} logs that its disk is full"
         )
-        harness.progress(name)
+        if which == "leader":
+            harness.until(lambda: harness.leads() != name, f"{name}, whose disk is full, is no longer the leader")
+        harness.progress(harness.others(name))
+        disk.empty()
+    # The member resumes without a restart.
+    harness.until(
+        lambda: "the log is writable again" in log.read_text(errors="replace"),
+        f"{name} logs that it can write again",
+    )
+    harness.progress(name)
 
 
-@scenario("disk of the leader is full, then has room again", options=THREAD, value_bytes=2000)
+@scenario(
+    "disk of the leader is full, then has room again", options=THREAD, skip_if=why_no_small_disk, value_bytes=2000
+)
 def leader_full(harness: Harness) -> None:
     _fill(harness, "leader")
 
 
-@scenario("disk of a follower is full, then has room again", options=THREAD, value_bytes=2000)
+@scenario(
+    "disk of a follower is full, then has room again", options=THREAD, skip_if=why_no_small_disk, value_bytes=2000
+)
 def follower_full(harness: Harness) -> None:
     _fill(harness, "follower")
 

@@ -17,7 +17,7 @@ from real.campaigns.faults import checker, second_opinion
 from real.campaigns.faults.checker import Alone
 from real.campaigns.faults.harness import QUICK, Harness, Measured, measure
 from real.campaigns.faults.record import CONFLICT, OK, REFUSED, UNKNOWN, Recorded
-from support.namespaces import namespaces_allowed
+from support.namespaces import namespaces_allowed, why_no_namespaces
 
 #: Checks that may cover no items: a run need not have conflicts, or a watch that no snapshot interrupted.
 MAY_BE_FEW = {"watched too", "conflicts"}
@@ -39,6 +39,8 @@ class Scenario:
     clients: dict[str, Any] = field(default_factory=dict)
     #: Whether `--quick` and pytest include it.
     quick: bool = False
+    #: Returns the reason why this machine cannot inject the fault, or "" if it can.
+    skip_if: Callable[[], str] | None = None
 
 
 @dataclass(slots=True)
@@ -84,13 +86,14 @@ def scenario(
     network: str = "plain",
     options: dict[str, Any] = QUICK,
     quick: bool = False,
+    skip_if: Callable[[], str] | None = None,
     **clients: Any,
 ) -> Callable[[Callable[[Harness], None]], Callable[[Harness], None]]:
     """Register the function as a scenario."""
 
     def register(act: Callable[[Harness], None]) -> Callable[[Harness], None]:
         assert name not in _SCENARIOS, f"two scenarios are called {name!r}"
-        _SCENARIOS[name] = Scenario(name, act, members, network, options, clients, quick)
+        _SCENARIOS[name] = Scenario(name, act, members, network, options, clients, quick, skip_if)
         return act
 
     return register
@@ -117,6 +120,13 @@ def network_for(wanted: str) -> str:
     if wanted == "namespaces" and not _allowed[0]:
         return ""
     return wanted
+
+
+def reason_to_skip(one: Scenario) -> str:
+    """Return why the scenario cannot run on this machine, or "" if it can. `support.skips` explains the prefix."""
+    if not network_for(one.network):
+        return why_no_namespaces()
+    return one.skip_if() if one.skip_if else ""
 
 
 def run(one: Scenario, directory: Path) -> Row:

@@ -14,7 +14,7 @@ import pytest
 from real.campaigns.command import print_row
 from real.campaigns.faults import checker, second_opinion
 from real.campaigns.faults.harness import QUICK, Harness
-from real.campaigns.faults.scenarios import HEAD, Scenario, network_for, run, scenarios
+from real.campaigns.faults.scenarios import HEAD, Scenario, reason_to_skip, run, scenarios
 
 ALL = os.environ.get("COORD_FAULTS") == "all"
 #: Kills, disk errors and power cuts run by default. The `deployed` campaign covers partitions and pauses.
@@ -27,8 +27,8 @@ SCENARIOS = [
 
 @pytest.mark.parametrize("one", SCENARIOS)
 def test_fault(one: Scenario, tmp_path: Path) -> None:
-    if not network_for(one.network):
-        pytest.skip("platform: network namespaces are not permitted here")
+    if reason := reason_to_skip(one):
+        pytest.skip(reason)
     print_row(HEAD, run(one, tmp_path).cells())
 
 

@@ -5,7 +5,9 @@ The behaviour that all entry points share is tested in `tests/real/conformance/t
 
 from __future__ import annotations
 
+import gc
 import threading
+import weakref
 from collections.abc import Callable
 from typing import Any
 
@@ -71,6 +73,19 @@ def test_a_watch_opened_after_the_stop_raises_closed_error() -> None:
     with pytest.raises(coord.ClosedError):
         next(watch)
     assert len(watches) == 0
+
+
+def test_a_watch_that_is_closed_before_its_registration_is_freed() -> None:
+    """The caller may close a watch while the request to open it is in flight. The callback must not leak."""
+    watches = Watches()
+    watch = Watch("", conflate=True, timeout=None, decode=pytest.fail, notify=lambda: None, on_close=watches.discard)
+    watch.close()
+    watches.add(watch)
+    assert len(watches) == 0
+    reference = weakref.ref(watch)
+    del watch
+    gc.collect()
+    assert reference() is None
 
 
 def test_a_watch_outlives_a_change_of_leader_and_the_restart_of_others(make_group: Callable[..., Group]) -> None:

@@ -143,6 +143,16 @@ def test_without_the_argument_an_error_names_it_while_a_server_loads(outage, mon
     assert "retry=True" not in str(outage.error)
 
 
+@pytest.mark.parametrize("form", ["sync", "entered"])
+def test_a_permanent_error_does_not_suggest_the_argument(outage, monkeypatch, form):
+    """`retry=True` would not help, because it raises a permanent error too."""
+    monkeypatch.setattr(frameworks, "is_loading", lambda: True)
+    outage.error = HandshakeFailed("the key is wrong")
+    with pytest.raises(HandshakeFailed, match="the key is wrong") as caught:
+        use(outage, form, print)
+    assert "retry=True" not in str(caught.value)
+
+
 def test_invalid_arguments_are_rejected_before_the_first_attempt(outage):
     for config in outage.here.config, coord.aio.Coordinator(outage.here).config:
         with pytest.raises(ValueError, match="without a callback"):

@@ -6,6 +6,7 @@ import os
 import subprocess
 import sys
 import threading
+from pathlib import Path
 
 import pytest
 
@@ -37,12 +38,41 @@ os._exit(os.waitstatus_to_exitcode(status))
 """
 
 
-@pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
-def test_a_forked_child_does_not_lead() -> None:
+FORK_AFTER_A_FAILURE = """
+import logging, os, sys, coord
+from support.waiting import until
+logging.disable()  # the hook's traceback would go to stderr
+here = coord.from_env(data_dir=sys.argv[1], mode="thread", registry=None)
+here.start()
+election = here.election("job")
+election.on_elected(lambda leadership: 1 / 0)
+election.volunteer()
+until(lambda: election.failures, "the hook to fail")
+election.resign()  # otherwise the child would campaign too, and might count a failure of its own
+child = os.fork()
+if child == 0:
+    os._exit(election.failures)
+_, status = os.waitpid(child, 0)
+assert election.failures
+os._exit(os.waitstatus_to_exitcode(status))
+"""
+
+
+def check_program(source: str, *arguments: str) -> None:
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}
-    command = [sys.executable, "-W", "ignore", "-c", FORK]
+    command = [sys.executable, "-W", "ignore", "-c", source, *arguments]
     done = subprocess.run(command, capture_output=True, text=True, env=environment, timeout=60, check=False)
     assert (done.returncode, done.stderr) == (0, "")
+
+
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
+def test_a_forked_child_does_not_lead() -> None:
+    check_program(FORK)
+
+
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
+def test_a_forked_child_does_not_count_the_failures_of_its_parent(tmp_path: Path) -> None:
+    check_program(FORK_AFTER_A_FAILURE, str(tmp_path))
 
 
 ABORT = """

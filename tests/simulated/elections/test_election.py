@@ -10,7 +10,9 @@ import pytest
 import coord
 from coord._features.elections.election import Election
 from coord._features.elections.leadership import Leader, Leadership
+from coord._platform import logs
 from coord.testing import Group
+from support.waiting import MAX_WAIT
 
 pytestmark = pytest.mark.quick
 
@@ -565,3 +567,18 @@ def test_functions_on_leader_share_a_candidate(group: Group) -> None:
             assert callable(record)
     group.run(1.0)
     assert ran in (["aone", "atwo"], ["bone", "btwo"])
+
+
+def test_a_failed_member_does_not_log_that_its_campaign_will_be_retried(
+    group: Group, caplog: pytest.LogCaptureFixture
+) -> None:
+    campaign(group, "a", "b")
+    group.wait_until(lambda: queue_length(group, "b") == 1, what="the second candidate to wait")
+    engine = group["b"]._caller.running_loop().engine
+    group._runtime.processes["b"].disk.fail("sync", 1)
+    group["a"].config.put_async("k", 1)  # the outcome does not matter, and is unknown if "b" leads
+    group.wait_until(lambda: isinstance(engine.failure, coord.StorageError), what="the disk error to stop the member")
+    group.run(5.0)
+    logs.flush(MAX_WAIT)
+    assert "Input/output error" in caplog.text
+    assert "will be retried" not in caplog.text

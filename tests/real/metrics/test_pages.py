@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from prometheus_client import CollectorRegistry, Gauge
+from prometheus_client import CollectorRegistry, Gauge, make_wsgi_app
 
 import coord
 from coord import health
@@ -121,6 +121,16 @@ def test_the_server_serves_known_paths_and_rejects_others(single_node: coord.Nod
         fetch(port, "/livez")
 
 
+def test_a_post_to_the_metrics_is_not_treated_as_a_get(single_node: coord.Node, port: int) -> None:
+    """The status is that of `prometheus_client`: 405, except in its old releases, which accept every method."""
+    expected: list[str] = []
+    make_wsgi_app(CollectorRegistry())(
+        {"REQUEST_METHOD": "POST", "PATH_INFO": "/metrics"}, lambda status, headers: expected.append(status)
+    )
+    assert fetch(port, "/metrics")[0] == 200  # the response to a POST must not come from the cache either
+    assert fetch(port, "/metrics", "POST")[0] == int(expected[0][:3])
+
+
 def test_head_and_options_do_not_affect_the_cached_response(single_node: coord.Node) -> None:
     """The metrics response is cached for half a second, and middleware may append to its list of headers."""
     registry = CollectorRegistry()
@@ -156,6 +166,13 @@ def test_an_invalid_address_is_rejected(wrong: Any) -> None:
     with pytest.raises(coord.ConfigurationError, match=r"metrics=.*: expected a port") as refusal:
         coord.Node("a", metrics=wrong)
     assert "tcp://" not in str(refusal.value), "metrics= takes an address without a scheme"
+
+
+@pytest.mark.parametrize("wrong", [True, False, 9464.0, ("localhost", 9464)])
+def test_an_address_of_the_wrong_type_is_not_reported_as_out_of_range(wrong: Any) -> None:
+    with pytest.raises(coord.ConfigurationError) as refusal:
+        coord.Node("a", metrics=wrong)
+    assert str(refusal.value).startswith(f"Invalid metrics={wrong!r}: expected a port, or an address")
 
 
 def test_idle_connections_time_out(port: int, monkeypatch: pytest.MonkeyPatch) -> None:

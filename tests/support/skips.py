@@ -25,10 +25,15 @@ def pytest_make_collect_report() -> Iterator[Any]:
     return _checked((yield))
 
 
+def is_forbidden(reason: str) -> bool:
+    """Return whether a skip for `reason` counts as a failure."""
+    return _REQUIRE_ALL and not reason.startswith("platform: ")
+
+
 def _checked(report: pytest.TestReport | pytest.CollectReport) -> pytest.TestReport | pytest.CollectReport:
-    if _REQUIRE_ALL and report.skipped and not hasattr(report, "wasxfail"):
+    if report.skipped and not hasattr(report, "wasxfail"):
         path, line, message = report.longrepr
-        if not message.removeprefix("Skipped: ").startswith("platform: "):
+        if is_forbidden(message.removeprefix("Skipped: ")):
             report.outcome = "failed"
             report.longrepr = f"{message} ({path}:{line}). COORD_REQUIRE_ALL=1 forbids this. Install the requirement."
     return report

@@ -10,7 +10,7 @@ from real.campaigns.faults.proxy import Link, Proxy
 from real.promises.journal import NEW, OLD, WITNESS
 from support import databases
 from support.etcd_servers import Etcd
-from support.namespaces import Namespaces, namespaces_allowed
+from support.namespaces import Namespaces, why_no_namespaces
 
 
 class _Backend:
@@ -36,8 +36,8 @@ class ThreeHosts(OneHost):
     hosts = (OLD, NEW, WITNESS)
 
     def __init__(self, stack):
-        if not namespaces_allowed():
-            pytest.skip("platform: network namespaces need root, iproute2 and util-linux")
+        if reason := why_no_namespaces():
+            pytest.skip(reason)
         super().__init__(stack)
         self._secret = secrets.token_hex(32)
         self._network = Namespaces(self.hosts)

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from support.command_line import run
-from support.namespaces import Namespaces, namespaces_allowed
+from support.namespaces import Namespaces, why_no_namespaces
 from support.waiting import LONG_WAIT, MAX_WAIT, until
 
 STORED = Path(__file__).with_name("stored")
@@ -108,8 +108,8 @@ class StoredGroup:
     @cached_property
     def _namespace(self):
         """The command prefix for a private network, because the stored ports may be in use on this machine."""
-        if not namespaces_allowed():
-            pytest.skip("platform: a network namespace needs root, unshare and ip")
+        if reason := why_no_namespaces():
+            pytest.skip(reason)
         return self._harness.enter_context(closing(Namespaces("a"))).prefix("a")
 
     def _spawn(self, entry_point, prefix=(), **arguments):

@@ -8,6 +8,7 @@ from functools import partial
 
 from real.campaigns.command import Runner, matches, print_row, table
 from real.campaigns.faults.scenarios import HEAD, Scenario, network_for, reason_to_skip, run, scenarios
+from support.skips import is_forbidden
 
 
 def attempt(runner: Runner, one: Scenario) -> list[str]:
@@ -30,8 +31,9 @@ def main() -> int:
     parser.add_argument("--keep", action="store_true", help="keep the files of successful runs too")
     options = parser.parse_args()
     runner = Runner("faults", keep=options.keep)
-    print(table(HEAD, [attempt(runner, one) for one in scenarios(options.quick) if matches(one.name, options.words)]))
-    return runner.finish()
+    selected = [one for one in scenarios(options.quick) if matches(one.name, options.words)]
+    print(table(HEAD, [attempt(runner, one) for one in selected]))
+    return runner.finish() or int(any(is_forbidden(reason) for reason in map(reason_to_skip, selected) if reason))
 
 
 if __name__ == "__main__":

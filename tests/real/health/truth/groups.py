@@ -19,7 +19,7 @@ from support.command_line import environment
 from support.etcd_servers import Etcd
 from support.fork_server import ForkedProcess
 from support.harness import SECRET
-from support.namespaces import Namespaces, namespaces_allowed
+from support.namespaces import Namespaces, why_no_namespaces
 from support.ports import free_port
 from support.waiting import until
 
@@ -123,8 +123,8 @@ class Group(ExitStack):
 
 
 def _require_namespaces():
-    if not namespaces_allowed():
-        pytest.skip("platform: namespaces need root, iproute2 and util-linux")
+    if reason := why_no_namespaces():
+        pytest.skip(reason)
 
 
 class _Members(Group):

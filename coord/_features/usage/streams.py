@@ -44,6 +44,11 @@ class _Observed:
     def __class__(self) -> Any:
         return self.__wrapped__.__class__
 
+    def __copy__(self, memo: object = None) -> _Observed:
+        return self
+
+    __deepcopy__ = __copy__
+
     def __eq__(self, other: object) -> bool:
         return bool(self.__wrapped__ == other)
 

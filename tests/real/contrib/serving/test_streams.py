@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import copy
 import inspect
 import re
 import threading
@@ -106,6 +107,7 @@ def test_the_application_reaches_the_server_through_receive_and_send(here, wrap)
         assert isinstance(send, partial) and send.args == (connection,)  # as under Daphne
         assert inspect.iscoroutinefunction(receive) and inspect.iscoroutinefunction(send)
         assert {receive, send} == set(channels)
+        assert copy.copy(receive) == copy.deepcopy(receive) == receive
         await send(message=await receive())
 
     sent = []

@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import sys
+import threading
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
 import pytest
@@ -205,9 +206,13 @@ def test_a_generator_that_is_being_closed_gets_the_grace_period(here, other, cap
         streams = [rows_with_cleanup()]
         consumer = asyncio.create_task(consume(streams))
         await asyncio.wait([consumer])
+        # The stop's thread must not find the generator abandoned before this task has started to close it.
+        has_started = threading.Event()
+        caller_of(here.sync).loop.closing.listeners.append(lambda: has_started.wait(MAX_WAIT))
+        stopping = asyncio.create_task(stop(here))
         cleanup = asyncio.create_task(close(streams))
         await is_cleaning.wait()
-        stopping = asyncio.create_task(stop(here))
+        has_started.set()
         await wait_for_signal(here)
         await asyncio.wait([stopping], timeout=10 * ALLOWANCE)
         has_waited = not stopping.done()
@@ -221,13 +226,14 @@ def test_a_generator_that_is_being_closed_gets_the_grace_period(here, other, cap
     assert other.lock("lock").acquire(timeout=MAX_WAIT)
 
 
-def test_a_stop_in_the_cleanup_of_another_generator_does_not_wait_for_itself(here, caplog):
+@pytest.mark.parametrize("wrap", [lambda call: call, asyncio.gather], ids=["directly", "in a task"])
+def test_a_stop_in_the_cleanup_of_another_generator_does_not_wait_for_itself(here, caplog, wrap):
     @asynccontextmanager
     async def lifespan():
         try:
             yield
         finally:
-            await stop(here)
+            await wrap(stop(here))
 
     async def consume(stream):
         await anext(stream)

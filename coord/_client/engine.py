@@ -72,7 +72,8 @@ class Engine(Context, Protocol):
     def check_outage(self, lapsed_at: float, done: Callable[[bool], None]) -> None:
         """Find out whether the whole group was unavailable when this process's lease ran out at the time `lapsed_at`.
 
-        Call this after contact has returned. `done` receives False only if the group is known to have been available.
+        Call this after contact has returned. `done` receives False only if the group is known to have been available,
+        and nothing shows that another host is still away.
         """
         ...
 

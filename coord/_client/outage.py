@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
+from typing import Any
 
 from coord._platform.logs import Log
 
@@ -57,12 +59,17 @@ class Outage:
             _log.warning("%s: %s is available again.", name, self._subject)
 
 
-def may_have_been_unavailable(voters: int, leader_age: float | None, seconds_ago: float) -> bool:
-    """Return whether a Raft group that is available now may have been unavailable `seconds_ago`.
+def may_have_had_outage(members: Sequence[Sequence[Any]], leader_age: float | None, seconds_ago: float) -> bool:
+    """Return False if a Raft group is known to have been available `seconds_ago`, and all its members respond now.
 
     A leader steps down when it loses its majority, so the group has been available since its leader's election. A sole
-    voter is the exception, because it keeps its term through a pause.
+    voter is the exception, because it keeps its term through a pause. A silent member may be left from an outage that
+    ended just before that time.
 
+    members: the rows of the query "members".
     leader_age: the seconds since that election, or None if they are unknown.
     """
-    return voters < 2 or leader_age is None or leader_age < seconds_ago
+    voters = sum(is_voter for _, _, is_voter, *_ in members)
+    if voters < 2 or not all(is_alive for _, _, _, is_alive, *_ in members):
+        return True
+    return leader_age is None or leader_age < seconds_ago

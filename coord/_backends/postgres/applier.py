@@ -73,6 +73,11 @@ class Applier:
         """Whether this process or the server has been unresponsive, which may have affected other processes too."""
         return self._process.now - self.answered_at > 3 * self._process.options.keepalive
 
+    def silence_of(self, session: int) -> float:
+        """Return the seconds between a session's last renewal and the latest applied row, or 0 if it has ended."""
+        renewal = self.state.renewals.get(session)
+        return 0.0 if renewal is None else (self.state.machine.time - renewal.time) / NANOSECONDS
+
     def receive(self, response: Page | Fetched, pending: Pending | None) -> None:
         """Apply a response. Raises CoordError if this process cannot continue."""
         process = self._process
@@ -155,7 +160,7 @@ class Applier:
             self._on_recovery()
         if renewed:
             self.silence.renewed(state, renewed, process.now)
-            if self._was_in_jeopardy():
+            if process.options.jeopardy <= self.silence_of(process.numbering.session) < process.options.lease:
                 self.outpaced_at = process.now
         for session, sequence, reply in outcomes:
             if session == process.numbering.session:
@@ -171,13 +176,6 @@ class Applier:
             self.clock = RowClock(state.machine.time, process.now, (row.id.wall, pending.sent_at))
             if pending.renewal is not None and pending.renewal[0] == renewed:
                 process.own.answered(*pending.renewal, True)
-
-    def _was_in_jeopardy(self) -> bool:
-        """Return whether this process's lease was in jeopardy when the latest applied row was written."""
-        options = self._process.options
-        renewal = self.state.renewals.get(self._process.numbering.session)
-        silence = 0.0 if renewal is None else (self.state.machine.time - renewal.time) / NANOSECONDS
-        return options.jeopardy <= silence < options.lease
 
     def _install(self, state: LogState) -> None:
         process = self._process

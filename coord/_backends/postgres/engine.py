@@ -153,7 +153,9 @@ class PostgresEngine(EngineBase):
         return self.can_send
 
     def check_outage(self, lapsed_at: float, done: Callable[[bool], None]) -> None:
-        done(self._applier.outpaced_at < lapsed_at - self.options.lease)
+        was_available = self._applier.outpaced_at >= lapsed_at - self.options.lease
+        lock_users = (session.id for session in self.machine.sessions.values() if session.requests)
+        done(not was_available or any(self._applier.silence_of(one) >= self.options.jeopardy for one in lock_users))
 
     def age(self, now: float) -> float:
         return now - self.freshness.fresh_at

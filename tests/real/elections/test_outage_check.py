@@ -36,7 +36,7 @@ def test_a_client_compares_the_lapse_with_the_raft_leaders_election(group):
     client.config["first"] = True
     lapsed_at = clock() + 1
     until(lambda: clock() > lapsed_at)
-    assert not was_outage(client, lapsed_at)
+    until(lambda: not was_outage(client, lapsed_at), "all members to respond")
     assert was_outage(client, lapsed_at - 10 * MAX_WAIT)
 
 

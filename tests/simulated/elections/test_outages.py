@@ -72,6 +72,19 @@ def test_a_leader_that_was_partitioned_from_a_working_group_joins_the_end_of_the
         assert [text[0] for text in caplog.messages if "elected leader of 'job'" in text] == [standby]
 
 
+@pytest.mark.parametrize("outage_seconds", [0, 5])
+def test_a_former_leader_does_not_pass_its_election_to_a_host_that_is_still_away(outage_seconds):
+    with Group(members=5, virtual=True) as group:
+        former, standby = (member.name for member in group.followers()[:2])
+        elections = campaign(group, **{former: 0, standby: 0})
+        group.partition(*group.names)
+        group.run(outage_seconds)
+        group.partition([former], [standby])
+        group.wait_until(lambda: not elections[former].is_leader, timeout=TTL)
+        group.partition([standby])
+        group.wait_until(lambda: elections[former].is_leader, timeout=TTL / 2)
+
+
 def test_a_lone_candidate_leads_again_after_a_partition(group):
     name = group.followers()[0].name
     election = campaign(group, **{name: 0})[name]

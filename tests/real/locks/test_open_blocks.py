@@ -185,6 +185,34 @@ def test_a_block_whose_wait_is_ended_by_the_stop_raises_lock_lost(here, other, p
     assert is_free(other)
 
 
+def test_a_wait_that_times_out_in_a_block_is_not_a_loss(here, pool, gate):
+    @here.locked("lock")
+    def work():
+        assert not here.wait(0.01)
+        return gate()
+
+    call = pool.submit(work)
+    begin_stop(here, pool, gate)
+    gate.opened.set()
+    assert call.result(MAX_WAIT) == "result"
+
+
+def test_a_block_can_finish_a_contested_update_during_a_stop(here, other, pool, gate):
+    def increment(value):
+        if value == 0:
+            other.config["count"] = 10  # after a conflict, the update takes a lock
+        return value + 1
+
+    def work():
+        gate()
+        return here.config.update("count", increment, default=0)
+
+    call = pool.submit(in_statement, here, work)
+    begin_stop(here, pool, gate)
+    gate.opened.set()
+    assert call.result(MAX_WAIT) == 11
+
+
 def test_a_wait_outside_a_block_lasts_until_the_end_of_the_stop(here, pool, gate):
     pool.submit(in_statement, here, gate)
     begin_stop(here, pool, gate)
@@ -314,6 +342,15 @@ def test_a_block_that_remains_is_named_and_keeps_the_session(here, other, pool, 
     gate.opened.set()
     thread.join(MAX_WAIT)
     assert errors
+
+
+def test_the_warning_names_only_the_first_blocks_that_remain(here, pool, caplog):
+    with suppress(coord.LockLost), ExitStack() as stack:
+        for number in range(23):
+            stack.enter_context(here.lock(f"lock-{number:02}"))
+        pool.submit(here.stop, 0.3).result(MAX_WAIT)
+        until(lambda: "still running" in caplog.text)
+    assert "a block of lock 'lock-19', 3 more. The session is kept" in caplog.text
 
 
 def test_a_stop_continues_the_grace_period_of_a_plugin(here, pool, gate, monkeypatch):

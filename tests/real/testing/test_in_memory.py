@@ -85,6 +85,26 @@ def test_hooks_run_in_each_block_and_decisions_are_not_remembered(tmp_path):
     assert not (tmp_path / "data").exists()
 
 
+def test_replacing_an_on_revoked_hook_does_not_end_the_term(tmp_path):
+    here = HANDLES["lazy open"](tmp_path / "data")
+    election = here.election("job")
+    election.on_elected(lambda: None)
+    calls = []
+
+    def declare(label):
+        election.on_revoked(lambda leadership, reason: calls.append((label, reason)))
+
+    with in_memory(here):
+        declare("old")
+    with in_memory(here), here:
+        election.volunteer()
+        until(lambda: election.is_leader)
+        declare("new")
+        assert election.is_leader
+    until(lambda: calls)
+    assert calls == [("new", "closed")]
+
+
 def test_a_nested_block_does_not_warn_about_the_real_group(tmp_path, caplog):
     here = coord.from_env(data_dir=tmp_path / "data")
     with in_memory(here):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -347,6 +348,23 @@ def test_a_leadership_whose_lease_ran_out_does_not_come_back_with_the_session(gr
 # -- who leads
 
 
+def test_a_call_that_outlasts_a_resignation_is_not_blamed_for_keeping_the_lock(
+    group: Group, caplog: pytest.LogCaptureFixture
+) -> None:
+    election, successor = campaign(group, "a", "b", stop_timeout=5)
+    election.on_revoked(lambda: None)  # otherwise the lock is released before the call is monitored
+
+    @group["a"].leader_only("job")
+    def work() -> bool:
+        election.resign()
+        group.run(10)
+        return successor.is_leader
+
+    assert work()
+    logs.flush(MAX_WAIT)
+    assert "no other candidate can lead" not in caplog.text
+
+
 def test_all_members_see_the_value_that_a_leader_publishes(group: Group) -> None:
     (election,) = campaign(group, "a", value={"at": "10.0.0.1"})
     for name in group.names:
@@ -367,6 +385,27 @@ def test_all_members_see_the_value_that_a_leader_publishes(group: Group) -> None
             leadership.update_value((1, 2))
     with pytest.raises(coord.LeadershipLost):
         leadership.update_value("late")
+
+
+def test_a_value_that_times_out_may_still_be_published(group: Group) -> None:
+    group["a"].default_timeout = 1
+    with group["a"].election("job", value="old").lead() as leadership:
+        group.partition(["a"])
+        with pytest.raises(coord.OutcomeUnknown, match="may or may not have been published"):
+            leadership.update_value("new")
+        group.heal()
+        group.wait_until(lambda: (found := group["c"].election("job").leader()) and found.value == "new")
+
+
+def test_a_value_is_not_published_if_the_group_has_already_ended_the_term(group: Group) -> None:
+    member = group.followers()[0]
+    with suppress(coord.LeadershipLost), member.election("job", value="old").lead() as leadership:
+        group.partition([member])
+        group.lose_lock_now(member)
+        group.heal()
+        with pytest.raises(coord.LeadershipLost, match="lost before its value was changed"):
+            leadership.update_value("new")
+    assert leadership.value == "old"
 
 
 def test_an_observation_reports_every_leader_and_every_vacancy(group: Group) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextvars
 import random
 import signal
+import sys
 from functools import partial
 
 import pytest
@@ -197,3 +198,52 @@ def test_an_election_is_listed_while_its_only_candidate_is_in_its_retry_delay():
         election.resign()
         group.run(60)
         assert listed(None) == []
+
+
+def test_a_transfer_that_times_out_names_a_successor_that_is_frozen(race):
+    race.group.pause("b")
+    with pytest.raises(coord.OutcomeUnknown, match="b was elected, but has not confirmed that"):
+        race.transfer("c", "b", 8)
+
+
+def test_a_transfer_that_times_out_reports_that_the_election_has_no_leader(race):
+    race.kill("b")
+    # The timeout is between the expiry of the successor's session and the end of its lock-delay.
+    with pytest.raises(coord.OutcomeUnknown, match="It has no leader now"):
+        race.transfer("c", "b", 1.7 * coord.Options().session_ttl)
+
+
+def request_transfer(group, seconds):
+    caller = caller_of(group["c"])
+    store = CoordinatorStore(caller)
+    store.sleep = group.run
+    return transfer(store, partial(list_elections, caller, timeout=10), "job", None, seconds)
+
+
+def test_a_leader_that_is_resigning_refuses_a_transfer():
+    with Group(virtual=True) as group:
+        election = group["a"].election("job")
+        with election.lead():
+            group["b"].election("job").volunteer()
+            group.run(1)
+            election.resign()
+            with pytest.raises(coord.CoordError, match="refused the transfer, because it is already stepping down"):
+                request_transfer(group, 5)
+
+
+@pytest.mark.parametrize("is_transferred", [True, False])
+def test_a_leader_that_exits_gets_a_warning_only_during_a_transfer(caplog, is_transferred):
+    with Group(virtual=True) as group:
+
+        def work(leadership):
+            group["b"].election("job").volunteer()
+            group.run(1)
+            if is_transferred:
+                with pytest.raises(coord.OutcomeUnknown, match="has not stopped yet"):
+                    request_transfer(group, 2)
+            sys.exit(3)
+
+        with pytest.raises(SystemExit, match="3"):
+            group["a"].election("job").run(work)
+    logs.flush(MAX_WAIT)
+    assert ("sys.exit() ends this process during a transfer of election 'job'" in caplog.text) is is_transferred

@@ -216,3 +216,12 @@ def test_a_loss_names_a_missed_heartbeat_only_if_that_is_its_cause(group, caplog
     with pytest.raises(coord.LeadershipLost, match=cause):
         leadership.check()
     assert f"lost leadership 'job': {cause}" in caplog.text
+
+
+def test_a_check_names_a_missed_heartbeat_before_the_session_expires(group):
+    node, _ = group.followers()
+    hold = node.lock("l").acquire()
+    node.session.beat(1)
+    group.wait_until(lambda: not hold.held())
+    with pytest.raises(coord.LockLost, match="is not held: the health check failed"):
+        hold.check()

@@ -269,3 +269,22 @@ def test_bad_ttls(group):
         for call in (node.lock, node.election, lambda name, ttl: hold.renew(ttl)):
             with pytest.raises(coord.ConfigurationError, match="ttl="):
                 call("x", ttl=ttl)
+
+
+def test_a_downgrade_fails_if_the_group_has_already_ended_the_hold(group):
+    member = group.followers()[0]
+    hold = member.lock("l", ttl=30).acquire()
+    group.partition([member])
+    group.lose_lock_now(member)
+    group.heal()
+    assert hold.held()
+    with pytest.raises(coord.NotHeld, match="lost before it was downgraded"):
+        hold.downgrade()
+
+
+def test_a_downgrade_has_an_unknown_outcome_if_its_member_stops(group):
+    hold = group["a"].lock("l").acquire()
+    group.partition(["a"])
+    group.after(1, group.kill, "a")
+    with pytest.raises(coord.OutcomeUnknown, match=r"in flight when coord stopped.*killed"):
+        hold.downgrade()

@@ -13,7 +13,6 @@ from typing import NamedTuple
 from coord._consensus.machine import sessions
 from coord._consensus.machine.lock_table import CHANGED, LockEvent
 from coord._consensus.machine.lock_table import GONE as LOCK_GONE
-from coord._consensus.machine.replies import Reply
 from coord._consensus.wire.client_messages import CACHED, GONE, HELD, REVOKED, LockRow
 
 _GRANTED = HELD, CACHED, REVOKED
@@ -170,7 +169,3 @@ class SessionState:
     def take_session_events(self) -> Sequence[tuple[int, str]]:
         events, self._events = self._events, []
         return events
-
-    def remembered_reply(self, session: int, sequence: int) -> Reply | None:
-        """Return None, because the attached member sends stored replies itself."""
-        return None

@@ -81,6 +81,14 @@ def test_the_next_member_is_tried_after_a_rejection(word: Welcome, why: str) -> 
     assert (harness.remote.connection.selector.attached_address, list(harness.peers)) == (second, [second])
 
 
+def test_the_report_names_the_reason_of_an_overloaded_member() -> None:
+    harness = Harness()
+    harness.iterate()
+    harness.iterate()
+    harness.hear(Busy("frame", 0, "clients"))
+    assert "the member is overloaded: clients" in harness.remote.connection.selector.report()
+
+
 def test_it_attaches_to_the_first_of_two_members_and_notifies_the_other() -> None:
     harness = Harness(A, B)
     harness.iterate()
@@ -441,6 +449,37 @@ def test_it_backs_off_from_a_busy_member() -> None:
     assert harness.heard(Submit)
 
 
+def test_it_backs_off_from_a_member_that_accepted_only_some_commands() -> None:
+    harness = Harness()
+    harness.open()
+    harness.put("accepted")
+    harness.put("rejected")
+    accepted, rejected = harness.heard(Submit)
+    harness.hear(Taken(accepted.stream, rejected.number, False))
+    later = harness.put("later")
+    assert not harness.heard(Submit), "the client kept sending to a busy member"
+    assert "max_client_bytes" in harness.remote.shed_reason
+    harness.iterate(1.0)
+    (submit,) = harness.heard(Submit)
+    assert submit.entries == [*rejected.entries, later.entry]
+
+
+def test_a_lock_request_waits_for_space_in_a_full_session_window() -> None:
+    harness = Harness()
+    session = harness.open()
+    for _ in range(commands.WINDOW):
+        assert harness.remote.submit(commands.put, ("k", b"v"), lambda reply: None)
+    harness.acquire()
+    while submits := harness.heard(Submit):
+        assert {command(entry)[0] for submit in submits for entry in submit.entries} == {commands.PUT}
+        last = submits[-1]
+        harness.hear(Taken(last.stream, last.number + len(last.entries), True))
+    harness.hear(Replies(session, 6, [(1, (replies.OK, 6, 1))]))
+    harness.iterate(OPTIONS.heartbeat)
+    (submit,) = harness.heard(Submit)
+    assert [command(entry)[0] for entry in submit.entries] == [commands.ACQUIRE]
+
+
 def test_a_conflict_includes_an_entry_that_was_too_large_for_the_reply() -> None:
     harness = Harness()
     session = harness.open()
@@ -451,6 +490,15 @@ def test_a_conflict_includes_an_entry_that_was_too_large_for_the_reply() -> None
     assert (ask.arguments, ask.min_index) == (("k",), 8)
     harness.hear(QueryResponse(ask.number, 9, OK, ("k", b"big", 7, 7, 1, 0, 0)))
     assert harness.told == [(replies.CONFLICT, "k", (b"big", 7, 7, 1, 0, 0))]
+
+
+def test_a_write_is_answered_once_if_the_client_stops_while_it_fetches_a_conflicting_entry() -> None:
+    harness = Harness()
+    session = harness.open()
+    harness.put()
+    harness.hear(Replies(session, 8, [(1, (replies.CONFLICT, "k", (None, 7, 7, 1, 0, 0)))]))
+    harness.remote.end(coord.ClosedError("stopped"))
+    assert [type(answer) for answer in harness.told] == [coord.OutcomeUnknown]
 
 
 # ---------------------------------------------------------------------------------------------------------------------

@@ -15,6 +15,7 @@ import pytest
 import coord
 from coord._client.counters import Counters
 from coord._client.lease import EXPIRED, SUSPENDED, VALID, Lease
+from coord._client.lock_cache import _BACKOFFS_MAX
 from coord._client.lock_request import LockRequest
 from coord._client.lock_requests import LockRequests
 from coord._client.proposals import Maker, Numbering, Proposal
@@ -274,6 +275,7 @@ def test_a_non_blocking_request_for_a_held_lock_is_denied(replica: Replica) -> N
         ((replies.PERMITS_DIFFER, 5), coord.ConfigurationError, "permits=1, .* permits=5"),
         ((replies.QUEUE_FULL, 7), coord.QueueFull, "already has 7 waiters"),
         ((replies.QUOTA, "lock_requests", 9), coord.QuotaExceeded, "lock_requests=9"),
+        ((replies.BAD_COMMAND, "no operation has the number 53"), coord.CoordError, "until all members are upgraded"),
         ((replies.BAD_COMMAND, "bad"), coord.CoordError, "bad"),
         (coord.ClosedError("closed"), coord.ClosedError, "closed"),
     ],
@@ -754,6 +756,14 @@ def test_a_release_right_behind_a_downgrade_still_releases(replica: Replica) -> 
     replica.settle_down()
     assert [reply[0] for reply in heard] == [replies.OK]
     assert (replica.left(), len(replica.requests)) == ([], 0)
+
+
+def test_only_the_most_recently_contended_locks_bypass_the_cache(replica: Replica) -> None:
+    cache = replica.requests.cache
+    names = [f"lock-{number}" for number in range(_BACKOFFS_MAX)]
+    for name in (*names, names[0], "another"):
+        cache.back_off(name)
+    assert [name for name in names if cache.admits(name)] == [names[1]]
 
 
 def test_a_lock_observer_is_called_once_for_each_step(replica: Replica) -> None:

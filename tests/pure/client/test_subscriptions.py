@@ -198,6 +198,30 @@ def test_a_watch_beyond_the_limit_is_refused() -> None:
     assert len(harness.subscriptions) == 0
 
 
+def test_a_started_watch_is_retried_if_the_next_member_reports_the_limit() -> None:
+    harness = Harness()
+    watch = harness.watch()
+    harness.tell(BEGINNING, (1, "", False))
+    harness.subscriptions.member_lost()
+    harness.subscriptions.to_send(harness.now)
+    harness.subscriptions.shed(Busy("watch", 1, "watches"), harness.now)
+    harness.said.clear()
+    harness.subscriptions.to_send(RETRY)
+    assert harness.said == [WatchRequest(1, "", (1, "", False))]
+    harness.tell((1, "", False), (2, "", False), row("a", 2))
+    assert told(watch) == [("put", "a", 2)]
+
+
+def test_an_observer_beyond_the_limit_is_refused() -> None:
+    harness = Harness()
+    ended: list[coord.CoordError] = []
+    harness.subscriptions.observe("election:x", lambda leader: None, ended.append)
+    harness.subscriptions.to_send(harness.now)
+    harness.subscriptions.shed(Busy("watch", 1, "watches"), harness.now)
+    assert [type(error) for error in ended] == [coord.QueueFull]
+    assert len(harness.subscriptions) == 0
+
+
 def test_the_end_reaches_current_and_later_watches() -> None:
     harness = Harness()
     watch = harness.watch()
@@ -227,3 +251,28 @@ def test_leader_changes_are_delivered_in_order() -> None:
     end()
     end()
     assert harness.last() == Unwatch(1) and len(harness.subscriptions) == 0
+
+
+def test_an_observer_gets_the_leader_of_a_recreated_group() -> None:
+    harness = Harness()
+    seen: list[Any] = []
+    harness.subscriptions.observe("election:x", seen.append, lambda error: None)
+    for index, owner in ((50, "old~0a0b0c0d"), (3, "new~0a0b0c0d")):
+        harness.subscriptions.to_send(harness.now)
+        harness.subscriptions.on_holder_update(
+            HolderUpdate(1, index, (owner, index, b"", 0)), lambda function, *arguments: function(*arguments)
+        )
+        harness.subscriptions.member_lost()
+        harness.subscriptions.start_over(goes_back=True)
+    assert [leader.name for leader in seen] == ["old", "new"]
+
+
+def test_a_watch_from_a_revision_gets_an_error_in_a_recovered_group() -> None:
+    harness = Harness()
+    watch = harness.watch(place=(4, "", False))
+    harness.tell((4, "", False), (5, "", False))
+    harness.subscriptions.member_lost()
+    harness.subscriptions.start_over(goes_back=False)
+    harness.tell((30, "", True), (30, "", False), row("b", 25))
+    with pytest.raises(coord.Compacted):
+        next(watch)

@@ -171,3 +171,17 @@ def test_the_cache_is_soon_read_again_though_only_other_keys_change(node, client
     node.config["other"] = 1
     DELETED[call](client.config)
     until(lambda: is_cached(client), "the cache to be confirmed as current")
+
+
+def test_a_client_reads_the_ttl_of_its_own_renewal_from_the_cache(client):
+    client.config.put("db/k", 2, ttl=3600)
+    until(lambda: is_cached(client) and client.config.entry("db/k").expires, "the cache to report the TTL")
+    client.config.renew("db/k", 100 * 3600)
+    assert is_cached(client)
+    assert client.config.entry("db/k").expires > 50 * 3600
+
+
+def test_the_cache_is_bypassed_after_the_renewal_of_a_value_that_it_lacks(node, client, deliver_updates):
+    node.config.put("db/k", 2, ttl=3600)
+    client.config.renew("db/k", 3600)
+    assert client.config["db/k"] == 2

@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 import coord
+from coord._features.calls import local_view
 from coord._platform.clock import clock
 from real.client.group import ClientGroup, PartitionableClient
 from support.node_group import QUICK, STEADY, await_renewal
@@ -568,3 +569,44 @@ def test_an_entry_reports_its_remaining_ttl(three: ClientGroup) -> None:
     client = three.client()
     client.config.put("passes", 1, ttl=2 * MAX_WAIT)
     assert until(lambda: client.config.entry("passes").expires, "the client to learn the cluster time") > MAX_WAIT
+
+
+def test_an_exact_watch_skips_the_many_keys_that_start_with_its_key(
+    three: ClientGroup, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(local_view, "_LARGE_WATCH_KEYS", 1)
+    config = three.leader().config
+    for key in ("user/1", "user", "user/2"):
+        config[key] = 1
+    with config.watch("user", exact=True, timeout=0) as events:
+        assert [event.key for event in events] == ["user"]
+
+
+def test_a_failed_background_task_stops_the_coordinator(alone: coord.Client) -> None:
+    def fail() -> Callable[[], None]:
+        raise ValueError("the task failed")
+
+    loop = alone._caller.running_loop()
+    loop.post(partial(loop.background, fail))
+    assert loop.wait_stopped(MAX_WAIT)
+    with pytest.raises(coord.CoordError, match=r"internal error.*the task failed"):
+        alone.config["k"] = 1
+
+
+def test_a_background_task_is_retried_if_its_thread_cannot_start(
+    alone: coord.Client, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    start = threading.Thread.start
+    failures = [RuntimeError("can't start new thread")]
+
+    def start_or_fail(thread: threading.Thread) -> None:
+        if failures and thread.name == f"coord-snapshot-{loop.name}":
+            raise failures.pop()
+        start(thread)
+
+    loop = alone._caller.running_loop()
+    finished = threading.Event()
+    monkeypatch.setattr(threading.Thread, "start", start_or_fail)
+    loop.post(partial(loop.background, lambda: finished.set))
+    assert finished.wait(MAX_WAIT)
+    until(lambda: "cannot start a thread" in caplog.text, "the warning")

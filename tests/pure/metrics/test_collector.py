@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import inspect
 import weakref
 from dataclasses import dataclass, field
 
@@ -10,6 +11,7 @@ import pytest
 from prometheus_client import CollectorRegistry, Counter, generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 
+import coord
 from coord._client.counters import Counters
 from coord._consensus.wire import frame as frames
 from coord.metrics import collector
@@ -218,3 +220,7 @@ def test_an_externally_unregistered_collector_does_no_harm(registry: CollectorRe
     unregister(node, registry)
     register(node, registry)
     assert scrape(registry)["coord_up{group=orders,node=a}"] == 1
+
+
+def test_the_help_of_a_node_names_the_default_registry():
+    assert "= the global registry" in str(inspect.signature(coord.Node))

@@ -85,3 +85,12 @@ def test_each_outage_of_the_disk_is_logged_once(directory, monkeypatch):
             counters.hook_failed()
             publisher.flush()
     assert len(warnings) == 2
+
+
+def test_oversized_content_is_rejected_and_leaves_the_previous_content(directory):
+    with closing(directory.claim()) as file:
+        for number in range(2):
+            file.write({"n": number})
+        with pytest.raises(OSError, match="too large"):
+            file.write({"n": "x" * files._COPY_BYTES})
+        assert contents(directory) == [({"n": 1}, True)]

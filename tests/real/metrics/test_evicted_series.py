@@ -45,3 +45,11 @@ def test_eviction_stops_at_100_lock_names_until_the_directory_is_emptied(tmp_pat
         assert [names_after_a_day() for _ in range(3)] == [50, 100, 100]
         for path in tmp_path.glob("*.db"):
             path.unlink()
+
+    # The node's next process may not use the directory, so it must be able to evict names.
+    assert [names_after_a_day() for _ in range(3)] == [50, 100, 100]
+    writer._finish()
+    clock.return_value += names.EVICTION_SECONDS
+    reader.counters.lock_granted("after the stop", 0.0)
+    catch_up()
+    assert any("after the stop" in key for key in source.read())

@@ -1,16 +1,20 @@
 """A process warns if the application's own metrics page lacks some or all of coord's metrics."""
 
 import os
+import subprocess
+import sys
 import threading
 from contextlib import ExitStack, closing
 from unittest import mock
 
 import pytest
+from prometheus_client import CollectorRegistry, Gauge
 
 import coord
 from coord._backends import host
 from coord._platform.warn_once import WarnOnce
 from coord.metrics import collector, export, partial_page
+from support.ports import free_port
 from support.waiting import MAX_WAIT, until
 
 
@@ -81,3 +85,48 @@ def test_a_variable_that_is_set_after_the_import_causes_one_warning(tmp_path, mo
         with coord.open(data_dir=tmp_path / "data", mode="thread"):
             until(lambda: "was set after" in caplog.text, "the warning")
     assert caplog.text.count("was set after") == 1
+
+
+@pytest.fixture
+def missing_modules(monkeypatch):
+    """Make the import of the collector fail, as after a deployment has removed the package."""
+    monkeypatch.delattr(coord.metrics, "collector")
+    monkeypatch.setitem(sys.modules, "coord.metrics.collector", None)
+
+
+def test_a_member_runs_without_default_metrics_that_cannot_be_imported(missing_modules, caplog):
+    with coord.Node("a") as here:
+        here.config["k"] = 1
+        until(lambda: "The member is running without metrics" in caplog.text, "the warning")
+
+
+@pytest.mark.parametrize("has_port", [False, True])
+def test_requested_metrics_that_cannot_be_imported_prevent_the_start(missing_modules, has_port):
+    options = {"metrics": f"127.0.0.1:{free_port()}"} if has_port else {"registry": CollectorRegistry()}
+    with pytest.raises(coord.ConfigurationError, match="Cannot load the metrics modules"), coord.Node("a", **options):
+        pass
+
+
+def test_a_failing_collector_counts_as_application_metrics_but_a_private_registry_does_not():
+    """A member does not move to a helper process if its port would then lose the application's metrics."""
+    registry = CollectorRegistry()
+    Gauge("queue_length", "Jobs in the queue.", registry=registry).set_function(lambda: 1 / 0)
+    assert export.has_application_metrics(registry)
+    assert not export.has_application_metrics(None)
+
+
+def test_a_killed_worker_causes_no_warning(tmp_path, monkeypatch):
+    clock = mock.Mock(return_value=0.0)
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    monkeypatch.setattr(partial_page, "clock", clock)
+    monkeypatch.setattr(partial_page, "warn_once", mock.Mock())
+    program = (
+        "import os; from coord.metrics import partial_page; partial_page.clock = lambda: 0.0; "
+        "check = partial_page.PartialPageCheck('coord'); check.announce(1); os._exit(0)"
+    )
+    with closing(partial_page.PartialPageCheck("coord")) as own:
+        own.announce(1)
+        subprocess.run([sys.executable, "-c", program], check=True, timeout=MAX_WAIT)
+        clock.return_value += 3600
+        own.on_scrape()
+    partial_page.warn_once.assert_not_called()

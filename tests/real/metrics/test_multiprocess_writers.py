@@ -159,3 +159,19 @@ def test_a_writer_that_cannot_work_warns_once_and_loses_only_its_own_metrics(cou
     assert not counted_holds(program)
     (warning,) = (line for line in capfd.readouterr().err.splitlines() if "PROMETHEUS_MULTIPROC_DIR" in line)
     assert remedy in warning
+
+
+def test_a_registry_that_also_reads_the_files_has_each_series_once(counted_holds):
+    program = """
+        import time, coord
+        from prometheus_client import CollectorRegistry, generate_latest
+        from prometheus_client.multiprocess import MultiProcessCollector
+        files, registry = CollectorRegistry(), CollectorRegistry()
+        MultiProcessCollector(files)
+        MultiProcessCollector(registry)
+        with coord.Node("a", registry=registry):
+            while b"coord_up{" not in generate_latest(files):
+                time.sleep(0.02)
+            assert generate_latest(registry).count(b"coord_up{") == 1
+    """
+    counted_holds(program)

@@ -297,3 +297,10 @@ def test_the_pages_can_be_mounted_in_an_asgi_server(single_node: coord.Node) -> 
     assert call("/coord")[0] == 308
     assert call("/coord/")[0] == 200
     assert call("/coord/metrics")[0] == 200
+
+
+@pytest.mark.parametrize("kind", ["lifespan", "websocket"])
+def test_the_asgi_app_rejects_other_protocols(single_node: coord.Node, kind: str) -> None:
+    app: Any = http.asgi(single_node, CollectorRegistry())
+    with pytest.raises(ValueError, match=f"only serves HTTP, but the ASGI scope type is {kind}"):
+        asyncio.run(app({"type": kind}, None, None))

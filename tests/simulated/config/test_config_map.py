@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from functools import partial
 from unittest.mock import Mock
 
 import pytest
 
 import coord
+from coord._features.config import config_map
 from coord.testing import Group
 
 pytestmark = pytest.mark.quick
@@ -42,3 +44,31 @@ def test_a_contested_update_succeeds_although_its_lock_is_refused(monkeypatch: p
         config["k"] = 0
         assert config.update("k", add_ten) == config["k"] == 13
         assert acquire.called
+
+
+def test_updates_of_many_contested_keys_succeed_with_bounded_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(config_map, "_CONTESTED_KEYS_MAX", 3)
+    with Group(members=1, virtual=True) as group:
+        config = group.leader().config
+
+        def add_ten(key: str, value: int) -> int:
+            if value == 0:
+                config[key] = 1
+            return value + 10
+
+        for key in "abcdefg":
+            config[key] = 0
+            assert config.update(key, partial(add_ten, key)) == 11
+            assert len(config._contested) <= 3
+
+
+def test_a_long_listing_is_complete_and_yields_the_gil(monkeypatch: pytest.MonkeyPatch) -> None:
+    yield_gil = Mock()
+    monkeypatch.setattr(config_map, "STRIDE", 2)
+    monkeypatch.setattr(config_map, "yield_gil", yield_gil)
+    with Group(members=1, virtual=True) as group:
+        config = group.leader().config
+        for key in "edcba":
+            config[key] = 0
+        assert [entry.key for entry in config.entries()] == list("abcde")
+    assert yield_gil.call_count == 2

@@ -1,5 +1,6 @@
 """Retries of a watch, and the end of a leader's iteration, need no thread of their own."""
 
+from contextlib import nullcontext
 from unittest import mock
 
 import pytest
@@ -9,6 +10,7 @@ from coord._features.calls.local_view import LocalView
 from coord._features.usage import misuse
 from coord._platform import logs
 from coord._platform.warn_once import WarnOnce
+from coord._records.election_transfer import TRANSFERS
 from coord.testing import Group
 from support.waiting import MAX_WAIT
 
@@ -139,3 +141,47 @@ def test_an_early_interruption_warns_about_skipped_cleanup(caplog, monkeypatch, 
     result, _ = run_until_resigned(loop, events_at=events_at, resigns_at=resigns_at)
     assert result is None
     assert ("code after that loop did not run" in caplog.text) is warns
+
+
+def test_a_new_watch_does_not_inherit_the_error_of_a_past_outage(caplog):
+    with Group(members=1, virtual=True) as group:
+        config = group.leader().config
+        with mock.patch.object(LocalView, "watch", side_effect=coord.Unavailable("The member is loading.")):
+            config.watch("early", callback=print, retry=True)
+        group.run(5)
+        config.watch("late", callback=print, retry=True)
+    logs.flush(MAX_WAIT)
+    assert "'early' is not open yet" in caplog.text
+    assert "'late' is not open yet" not in caplog.text
+
+
+@pytest.mark.parametrize("is_retried", [False, True])
+def test_a_watch_keeps_its_coordinator_running_in_the_master_of_uwsgi(is_retried):
+    """Before a fork, the master stops its coordinator unless that would lose state."""
+    outage = mock.patch.object(LocalView, "watch", side_effect=coord.Unavailable("The member is loading."))
+    with Group(members=1, virtual=True) as group, outage if is_retried else nullcontext():
+        config = group.leader().config
+        with config.watch("flag", callback=print, retry=is_retried):
+            assert config._caller.loses_state_at_stop()
+        assert not config._caller.loses_state_at_stop()
+
+
+def test_an_idle_leader_subscribes_to_transfer_requests_again_after_a_failure():
+    follow = LocalView.follow
+    prefixes = []
+
+    def fail_once(view, prefix, on_change, on_end):
+        prefixes.append(prefix)
+        if prefix == TRANSFERS and prefixes.count(TRANSFERS) == 1:
+            on_end(coord.Unavailable("The member is loading."))
+            return mock.Mock()
+        return follow(view, prefix, on_change, on_end)
+
+    def work(leadership):
+        group.run(5)
+        raise SystemExit  # a return would start another campaign
+
+    with Group(members=1, virtual=True) as group, mock.patch.object(LocalView, "follow", fail_once):
+        with pytest.raises(SystemExit):
+            group.leader().election("leader").run(work)
+        assert prefixes.count(TRANSFERS) == 2

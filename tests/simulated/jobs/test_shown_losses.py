@@ -1,11 +1,15 @@
 """A run whose lease was ever invalid counts as done only if its code never observed a loss through coord's API."""
 
+import math
 from contextvars import copy_context
 from functools import partial
 
 import pytest
 
 import coord
+from coord._client.lease import VALID
+from coord._features.running import lost_terms
+from coord._platform.clock import clock
 from coord.testing import Group
 from simulated.jobs.clients import ClientDeployment
 from simulated.jobs.deployment import NOON
@@ -259,3 +263,31 @@ def test_checks_by_the_test_kit_on_the_thread_of_a_job_do_not_count():
             group.run(20)
 
         assert job.run().outcome == "ran"
+
+
+def test_an_attempt_is_shortened_only_if_the_lease_is_late_and_the_function_is_not_cleaning_up():
+    """The etcd backend asks for this deadline before each attempt of a request."""
+
+    def is_shortened():
+        return lost_terms.attempt_deadline(loop, clock(), math.inf) < math.inf
+
+    def work(leadership):
+        seen.append(is_shortened())
+        group.partition([here])
+        while loop.engine.lease.state(loop.clock()) == VALID:
+            group.run(0.1)
+        seen.append(is_shortened())
+        try:
+            raise ValueError
+        except ValueError:
+            seen.append(is_shortened())
+        group.heal()
+        raise SystemExit  # a return would start another campaign
+
+    seen = []
+    with Group(members=3, virtual=True) as group:
+        here = group.leader()
+        loop = here.config._caller.running_loop()
+        with pytest.raises(SystemExit):
+            here.election("leader").run(work)
+    assert seen == [False, True, False]

@@ -157,7 +157,11 @@ def test_every_import_is_a_statement() -> None:
     for line in ("from importlib import import_module as load", "globals().update(x)", "sys.modules['coord.node']"):
         assert hidden(ast.parse(line))
     found = offenders({name: hidden(tree(path)) for name, path in SOURCES.items()})
-    assert found == {"coord._platform.old_paths": {"import_module"}, "coord.cli.jobs.application": {"import_module"}}
+    assert found == {
+        "coord._platform.old_paths": {"import_module"},
+        "coord.cli.jobs.application": {"import_module"},
+        "coord._features.usage.streams": {"__class__"},  # a proxy of the server's callables, and not of a module
+    }
 
 
 #: The modules whose functions may import without blocking forks, and the reasons.

@@ -15,14 +15,14 @@ from coord._features.hung_callbacks import check_callbacks
 from coord._features.locks import closing
 from coord._features.usage import election_mistakes as mistakes
 from coord._platform import forks
-from coord._process import shutdown
+from coord._process import shutdown, stop_limits
 from coord._process.coordinators.lifecycle import Runs
 
 
 class BaseBackend(Runs):
     """Connects a backend's runs to the coordinator's lifecycle, and implements `shutdown.Stoppable`."""
 
-    stop_seconds = shutdown.STOP_SECONDS
+    stop_seconds = stop_limits.CLOSE_SECONDS
 
     def __init__(self, caller: Caller) -> None:
         self._caller = caller

@@ -36,7 +36,7 @@ from coord._features.coordinator import Coordinator
 from coord._features.elections.local_leader import LocalHost, mark_candidate
 from coord._platform.clock import clock
 from coord._platform.strings import shortened
-from coord._process import shutdown, startups
+from coord._process import shutdown, startups, stop_limits
 from coord.errors import ConfigurationError
 from coord.health import ClientHealth, Health
 from coord.metrics import multiprocess_files
@@ -53,8 +53,6 @@ from coord.transports.dialer import Dialer
 _FORGOTTEN_SECONDS = 5.0
 #: The length of the host name in a default client name.
 _HOST_LENGTH_MAX = 40
-#: Timeout of the stop after a start that failed, in seconds.
-GIVE_UP_SECONDS = 5.0
 #: Seconds in which an aborted start may end its session, which holds nothing yet.
 _ABORT_SECONDS = 0.25
 #: Matches an address that may contain a password. The path of a socket may contain an @.
@@ -160,7 +158,7 @@ class ClientBackend(BaseBackend):
             self._caller.started()
         except BaseException:
             if os.getpid() == pid:  # a greenlet continues in a forked child, which has its own run
-                self.end_run(GIVE_UP_SECONDS)
+                self.end_run(stop_limits.FAILED_START_SECONDS)
             raise
         self._stop_when_forgotten(loop)
 

@@ -20,14 +20,11 @@ from coord._platform.clock import clock
 from coord._platform.logs import blocking_logger
 from coord._platform.spawn import SpawnError
 from coord._platform.threads import is_awaited
+from coord._process import stop_limits
 from coord.errors import CoordError
 
 #: `Log` needs a new thread, which an exit handler may be unable to start.
 _log = blocking_logger("coord.host")
-
-#: Seconds for which the member's process waits for the other processes to begin stopping. A server signals its workers
-#: at about the same time, and this spares the member a restart in each of them.
-_LINGER_SECONDS = 1.0
 
 
 class ElasticHost(Host):
@@ -57,7 +54,7 @@ class ElasticHost(Host):
         try:
             if self._presence is not None and not self._leaving.is_set() and not is_awaited():
                 self.attached(False)  # from now on the thread takes the member over if its process ends
-                self._await_departure(deadline, clock() + min(_LINGER_SECONDS, timeout / 10))
+                self._await_departure(deadline, clock() + stop_limits.for_lingering(timeout))
         finally:
             super().stop(max(0.0, deadline - clock()))
 

@@ -16,13 +16,11 @@ from coord._consensus.wire.client_messages import REASON_BYTES_MAX, REFERRALS_MA
 from coord._consensus.wire.frame import group_hash
 from coord._member.replica import Replica, member_of
 from coord._platform.logs import Log
+from coord._process import stop_limits
 from coord.errors import CoordError
 from coord.health import why_not_accepting, why_not_ready
 
 _log = Log("coord.host")
-
-#: Seconds of a stop's timeout that are kept for closing the member after it has tried to leave.
-_CLOSE_SECONDS = 1.0
 
 
 def serve_host(replica: Replica, loop: Loop, directory: DataDirectory, group: str) -> None:
@@ -41,7 +39,7 @@ def leave_if_unused(loop: Loop, directory: str, timeout: float, end_session: boo
     """
     if timeout <= 0 or not loop.running or presence.is_in_use(directory):
         return
-    seconds = timeout - min(_CLOSE_SECONDS, timeout / 5)
+    seconds = timeout - stop_limits.kept_for_final_step(timeout)
     deadline, replica = loop.clock() + seconds, member_of(loop)
     elastic = replica.elastic
     assert elastic is not None

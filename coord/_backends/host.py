@@ -54,7 +54,7 @@ from coord._platform.logs import Log
 from coord._platform.mutexes import new_rlock
 from coord._platform.spawn import Noticeable, SpawnError
 from coord._platform.threads import ReentrantEvent, is_awaited, join, start_thread
-from coord._process import shutdown, startups
+from coord._process import shutdown, startups, stop_limits
 from coord.errors import ConfigurationError, CoordError, IdentityError, Unavailable
 from coord.health import why_not_accepting
 from coord.metrics import multiprocess_files
@@ -83,9 +83,6 @@ _RESTART_BACKOFF_MIN, _RESTART_BACKOFF_MAX = 1.0, 30.0
 _CHECK_SECONDS, _BUSY_CHECKS = 2.0, 5
 #: Seconds that the member may take for each step of a move: draining, handing its leadership over, and stopping.
 _MOVE_SECONDS = 2.0
-#: Seconds that a stop may spend draining, and how long it awaits a client that has written no register.
-_DRAIN_SECONDS = 2.0
-_CONFIRM_SECONDS = 0.1
 #: Seconds within which a member has to be ready after a takeover, unless it is still loading its data.
 _START_SECONDS = 60.0
 #: Seconds that a helper process may take to import coord, before the member runs on a thread instead.
@@ -154,7 +151,7 @@ class HostMember(MemberBackend):
     def _leave(self, loop: Loop, timeout: float, end_session: bool) -> None:
         deadline = clock() + timeout
         if timeout > 0 and not is_awaited():
-            self._drain_for_stop(min(_DRAIN_SECONDS, timeout / 2))
+            self._drain_for_stop(stop_limits.for_clients(timeout))
         timeout = deadline - clock()
         if self.config.voters:
             assert self._data_dir is not None
@@ -165,7 +162,7 @@ class HostMember(MemberBackend):
     def _drain_for_stop(self, timeout: float) -> None:
         """Like `drain`, but a paused worker causes a long wait only if it may have a register write in flight."""
         deadline = clock() + timeout
-        self.drain(min(_CONFIRM_SECONDS, timeout))
+        self.drain(min(stop_limits.IDLE_CLIENT_SECONDS, timeout))
         if (left := deadline - clock()) > 0:
             self.drain(left, only_writers=True)
 

@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Literal
 
-from coord._backends.client import GIVE_UP_SECONDS, ClientBackend, process_name
+from coord._backends.client import ClientBackend, process_name
 from coord._backends.discovery import with_name
 from coord._backends.elastic_host import ElasticHost, ElasticSelector
 from coord._backends.helper import Helper
@@ -30,7 +30,7 @@ from coord._platform.green_threads import is_gevent_patched
 from coord._platform.logs import Log
 from coord._platform.paths import expand_path
 from coord._platform.platforms import HAS_HELPER_PROCESSES, require_posix
-from coord._process import shutdown
+from coord._process import shutdown, stop_limits
 from coord.errors import ConfigurationError, CoordError
 from coord.health import Health, WorkerHealth
 from coord.metrics import multiprocess_files
@@ -40,10 +40,6 @@ from coord.options import for_member
 
 _log = Log("coord.host")
 
-#: The fractions of its time for closing within which `stop` must transfer leadership and end the session.
-_HANDED_OVER, _ENDED = 0.3, 0.8
-#: In an elastic group, half of that time is reserved for leaving the group, up to this many seconds.
-_LEAVE_RESERVE = 10.0
 
 MODES = ("auto", "thread", "process")
 
@@ -89,7 +85,7 @@ class SharedBackend(ClientBackend):
         self._stem = process or config.name
         self._has_name_of_member = False
         if config.voters:
-            self._host_class, self.stop_seconds = ElasticHost, shutdown.LEAVE_SECONDS
+            self._host_class, self.stop_seconds = ElasticHost, stop_limits.LEAVE_SECONDS
         self._host: Host | None = None
         #: The liveness lock. It shows the member when this process has exited, even if its PID is reused.
         self._liveness: LivenessLock | None = None
@@ -164,7 +160,7 @@ class SharedBackend(ClientBackend):
             super().begin_run(max(0.0, deadline - clock()))
         except BaseException as error:
             stops_member = self._host.member is not None
-            self.end_run(GIVE_UP_SECONDS)
+            self.end_run(stop_limits.FAILED_START_SECONDS)
             if stops_member:
                 self._wanted.record_failed_start(error)
             raise
@@ -188,9 +184,9 @@ class SharedBackend(ClientBackend):
         deadline = clock() + timeout
         try:
             host.begin_stop()
-            reserve = min(timeout / 2, _LEAVE_RESERVE) if self.config.voters else (1 - _ENDED) * timeout
+            reserve = stop_limits.kept_for_member(timeout, is_elastic=bool(self.config.voters))
             if not self.config.voters:  # an elastic member chooses its successor when it leaves
-                host.hand_over(timeout * _HANDED_OVER)
+                host.hand_over(stop_limits.for_handover(timeout))
             super()._close(max(0.0, deadline - reserve - clock()))
         finally:
             host.stop(max(0.0, deadline - clock()))

@@ -14,16 +14,13 @@ from coord._features.jobs.timer import TIMER
 from coord._features.locks import closing
 from coord._features.recipes.shards.worker import WORKERS
 from coord._platform.logs import Log
+from coord._process import stop_limits
 from coord._process.exit_threads import has_children
-from coord._process.shutdown import STOP_SECONDS, grace_seconds
+from coord._process.shutdown import grace_seconds
 from coord._records.names import job_of_lock, shown_job
 
 _log = Log("coord.jobs")
 
-#: Seconds for closing after the work has used up an explicit timeout. A member needs them to leave its group.
-_CLOSE_SECONDS = 1.0
-#: Seconds for which an ordinary exit may wait for child processes. This is the grace period of gunicorn and Kubernetes.
-_CHILDREN_SECONDS = 30.0
 #: When `finish` was first called. A later `stop` continues that grace period.
 _STARTED_AT: CallerVar[float | None] = CallerVar(lambda: None, per_run=True)
 #: The candidates that were closed for the stop, each with its term.
@@ -58,16 +55,16 @@ def _warn_if_children_keep_running(caller: Caller) -> None:
             "%s no longer runs its schedules, leader hooks and shard functions, because its main thread has ended. The "
             "process is only waiting for its child processes. To keep the work running, join them in the main thread."
         )
-        loop.later(_CHILDREN_SECONDS, partial(_log.warning, message, loop.name))
+        loop.later(stop_limits.CHILDREN_SECONDS, partial(_log.warning, message, loop.name))
 
 
 def _await_drained(caller: Caller, timeout: float) -> None:
     if caller.jobs.timed_out:
         return
     loop = caller.running_loop()
-    deadline = loop.clock() + timeout
-    _await_work(caller, deadline)
-    closing.await_calls(caller, deadline - timeout / 2)  # the teardown and other blocks need time too
+    started = loop.clock()
+    _await_work(caller, started + timeout)
+    closing.await_calls(caller, started + stop_limits.for_calls(timeout))
     if names := _awaited_jobs(caller):
         _log.warning(
             "%s: these jobs delayed the exit by %g s, and are still running: %s. Exit handlers run only after this "
@@ -97,12 +94,11 @@ def _signal_work(caller: Caller, *, keep_idle: bool) -> None:
 
 def finish(caller: Caller, timeout: float) -> None:
     """Finish the running work ahead of the application's own teardown, which can still take locks."""
-    clock = caller.running_loop().clock
-    deadline = clock() + timeout
+    started = caller.running_loop().clock()
     if _STARTED_AT.get(caller) is None:
-        _STARTED_AT.set(caller, clock())
+        _STARTED_AT.set(caller, started)
     _finish_work(caller, timeout)
-    closing.await_calls(caller, deadline - timeout / 2)  # the teardown and other blocks need time too
+    closing.await_calls(caller, started + stop_limits.for_calls(timeout))
 
 
 def _finish_work(caller: Caller, timeout: float) -> bool:
@@ -172,11 +168,10 @@ def finish_for_stop(caller: Caller, timeout: float | None, close_seconds: float)
     seconds = grace_seconds(0.0 if earlier is None else started - earlier) if timeout is None else timeout
     closing.exempt_enclosing(caller)  # another thread may be stopping the coordinator too
     finished = _finish_work(caller, seconds)
-    closing.await_calls(caller, started + seconds / 2)
+    closing.await_calls(caller, started + stop_limits.for_calls(seconds))
     closing.refuse_locks(caller)
     if finished:
         begin_finishing(caller)  # another thread may have started a campaign during those waits
         finished = _await_work(caller, started + seconds)
     finished &= closing.end_blocks(caller, started + seconds)
-    total, least = (close_seconds, STOP_SECONDS) if timeout is None else (timeout, min(timeout, _CLOSE_SECONDS))
-    return finished, max(least, started + total - clock())
+    return finished, stop_limits.for_closing(timeout, clock() - started, close_seconds)

@@ -264,7 +264,7 @@ def _call(
     caller.require_time(timeout)
     timeout, loop = caller.await_start(timeout), caller.running_loop()
     deadline = caller.deadline(loop, timeout)
-    grace_until = loop.clock() + lost_terms.GRACE_SECONDS
+    grace_until = loop.clock() + lost_terms.TRAPPED_SECONDS
     while True:
         answer, later = caller.consensus("registers").operate(kind, key, value, number, deadline)
         if answer is not None and answer[0] == OK:

@@ -33,6 +33,7 @@ from coord._consensus.storage.base import SnapshotSink, Storage
 from coord._consensus.storage.volatile import VolatileStorage
 from coord._platform.gil import yield_gil
 from coord._platform.logs import Log
+from coord._process import stop_limits
 from coord.errors import StorageError
 from coord.options import Options
 
@@ -51,8 +52,10 @@ _DELIVERY_SECONDS = 0.02
 
 #: A clean shutdown takes a final snapshot if at least `_LAST_ENTRIES` were applied since the previous one, and the
 #: state has at most `_LAST_BYTES_PER_ENTRY` for each of them. Writing that many bytes takes half as long as reapplying
-#: an entry. The snapshot is skipped if the state exceeds `_LAST_BYTES`, and abandoned after `_LAST_SECONDS`.
-_LAST_ENTRIES, _LAST_BYTES_PER_ENTRY, _LAST_BYTES, _LAST_SECONDS = 2000, 400, 8 << 20, 0.25
+#: an entry. The snapshot is skipped if the state exceeds `_LAST_BYTES`.
+_LAST_ENTRIES = 2000
+_LAST_BYTES_PER_ENTRY = 400
+_LAST_BYTES = 8 << 20
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -239,7 +242,7 @@ class Snapshots:
         clients."""
         try:
             if self._needs_final_snapshot(self._core):
-                self._take_final(self._core, time.monotonic() + min(timeout / 2, _LAST_SECONDS))
+                self._take_final(self._core, time.monotonic() + stop_limits.for_snapshot(timeout))
         finally:
             self._storage.close()
 

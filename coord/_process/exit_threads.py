@@ -22,9 +22,8 @@ from typing import Any
 from coord._platform import forks
 from coord._platform.clock import clock
 from coord._platform.modules import imported
+from coord._process import stop_limits
 
-#: Seconds to wait for busy executors. After that, their tasks count as threads of the application.
-_BUSY_SECONDS = 3.0
 _POLL_SECONDS = 0.02
 
 
@@ -81,7 +80,8 @@ def has_application_ended() -> bool:
 
     Other threads cannot be waited for, because they may be waiting for the main thread to pass the exit hooks.
     """
-    deadline, was_idle = clock() + _BUSY_SECONDS, False
+    deadline = clock() + stop_limits.EXECUTOR_SECONDS
+    was_idle = False
     while threads := application_threads():
         states = set(map(_is_idle_executor, threads))
         is_idle = states == {True}

@@ -33,27 +33,13 @@ from coord._platform.forks import WeakOrderedSet
 from coord._platform.logs import Log
 from coord._platform.modules import imported
 from coord._platform.signals import TERMINATION, die_of
-from coord._process import exit_threads, frameworks
+from coord._process import exit_threads, frameworks, stop_limits
 from coord.errors import ConfigurationError
 
 _log = Log("coord.host")
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
 
-#: Seconds that an exit, or `stop` without a timeout, waits for running work. With `STOP_SECONDS`, this stays below the
-#: 30 s that gunicorn and Kubernetes allow by default.
-FINISH_SECONDS = 20.0
-#: Seconds that work still gets once the grace period is over, because an exit handler may have just told it to stop.
-_LAST_SECONDS = 2.0
-#: Seconds that `stop` without a timeout may then take to close.
-STOP_SECONDS = 5.0
-#: Seconds that an exit may take to close all objects combined. When all workers exit together, one may first have to
-#: take the member over, and under gevent start a helper process for it.
-_EXIT_SECONDS = STOP_SECONDS
-#: If a member has to leave an elastic group, closing may last until this many seconds after the start of the stop.
-LEAVE_SECONDS = 20.0
-#: Seconds from the start of an exit in which another `sys.exit(0)` counts as a duplicate of the same stop request.
-_DUPLICATE_SECONDS = 1.0
 #: Above the priority of all finalizers of `multiprocessing` itself, because the work may need its queues and pools.
 _BEFORE_FINALIZERS = 100
 _AFTER_CHILDREN = -1
@@ -79,7 +65,7 @@ class Stoppable(Protocol):
 
 
 _started: WeakOrderedSet[Stoppable] = WeakOrderedSet()
-#: The objects that get `LEAVE_SECONDS`.
+#: The objects that get `stop_limits.LEAVE_SECONDS`.
 _leaving: WeakOrderedSet[Stoppable] = WeakOrderedSet()
 #: The process that registered the hook. A forked child inherits the hook, and must not stop its parent's objects.
 _pid = 0
@@ -128,7 +114,7 @@ def grace_seconds(waited: float = 0.0) -> float:
     """
     if _grace_started is not None:
         waited = max(waited, clock() - _grace_started)
-    return max(_LAST_SECONDS, FINISH_SECONDS - waited) if waited else FINISH_SECONDS
+    return stop_limits.grace(waited)
 
 
 def prepare_for_work() -> None:
@@ -233,7 +219,7 @@ def _survives_duplicate_stop(step: Callable[_P, _T]) -> Callable[_P, _T]:
         global _exit_started
         if _exit_started is None:
             _exit_started = clock()
-        deadline = _exit_started + _DUPLICATE_SECONDS
+        deadline = _exit_started + stop_limits.DUPLICATE_SECONDS
         while True:
             try:
                 return step(*args, **kwargs)
@@ -257,7 +243,7 @@ def _on_main_ended() -> None:
             atexit.register(_drain)  # the newest handler runs first, once those threads have ended
     except BaseException as error:
         # Usually Ctrl-C. If this hook raised, Python would neither close executors nor wait for threads.
-        _grace_started = clock() - FINISH_SECONDS
+        _grace_started = clock() - stop_limits.GRACE_SECONDS
         _log.warning("The exit stopped waiting for running work, because of %r.", error)
 
 
@@ -266,7 +252,7 @@ def _drain() -> None:
     if _grace_started is not None:
         return
     _grace_started = clock()
-    _drain_by(_grace_started + FINISH_SECONDS)
+    _drain_by(_grace_started + stop_limits.GRACE_SECONDS)
 
 
 @_survives_duplicate_stop
@@ -310,10 +296,8 @@ def _stop_all(**signal_arguments: object) -> None:
     started = _finish_all()
     _end_blocks_by(deadline)
     now = clock()
-    # An unresponsive group must not use up the time that an elastic member needs to leave.
-    seconds = _EXIT_SECONDS / 2 if _leaving.all() else _EXIT_SECONDS
-    _stop_by(_started, now + seconds)
-    _stop_by(_leaving, max(now + STOP_SECONDS, started + LEAVE_SECONDS))
+    _stop_by(_started, now + stop_limits.for_closing_at_exit(has_elastic_member=bool(_leaving.all())))
+    _stop_by(_leaving, now + stop_limits.for_closing(None, now - started, stop_limits.LEAVE_SECONDS))
 
 
 @_survives_duplicate_stop

@@ -15,13 +15,10 @@ from contextvars import ContextVar
 
 from coord._platform.logs import Log
 from coord._platform.threads import Bell, ReentrantEvent, is_awaited, wait_in_slices
-from coord._process.shutdown import FINISH_SECONDS
+from coord._process import stop_limits
 from coord.errors import ClosedError, Unavailable
 
 _log = Log("coord.host")
-
-#: Seconds that even `stop(0)` waits for an aborted start.
-_WAIT_MIN = 0.5
 
 
 class _StoppedWhileUnavailable(ClosedError, Unavailable):
@@ -71,7 +68,7 @@ class Startup:
         self.aborted.set()
         if self.is_on_this_thread or is_awaited():
             return
-        seconds = FINISH_SECONDS if timeout is None else max(timeout, _WAIT_MIN)
+        seconds = stop_limits.for_aborted_start(timeout)
         if not self._ended.wait_for(lambda: self._has_ended, seconds):
             _log.warning(
                 "%s: stop() timed out after %g s while a start was in progress, perhaps on a slow disk. The start "

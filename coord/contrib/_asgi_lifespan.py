@@ -13,7 +13,7 @@ from coord._features import finishing
 from coord._features.calls.caller import caller_of
 from coord._platform.event_loops import outcome_of
 from coord._platform.logs import Log
-from coord._process.shutdown import FINISH_SECONDS
+from coord._process.stop_limits import GRACE_SECONDS
 from coord._process.who_serves import Evidence
 from coord.aio.bridge import bind_handles, bridge_of, spawn
 from coord.contrib._plugin import check_sigterm, serve_in_background
@@ -60,7 +60,7 @@ class Steps:
         caller = self._caller
         caller.serving.suspend("the application is stopping")
         if caller.has_started:
-            await bridge_of(self._here).end_work(finishing.finish, caller, FINISH_SECONDS)
+            await bridge_of(self._here).end_work(finishing.finish, caller, GRACE_SECONDS)
 
     async def stop(self) -> None:
         self._caller.serving.is_in_lifespan_startup = False

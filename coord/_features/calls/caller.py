@@ -454,7 +454,7 @@ class Caller:
     def no_answer(self, unsent: bool, timeout: float | None) -> CoordError:
         """Return the exception for a call that got no response. `unsent` means that it definitely had no effect."""
         seconds = self.default_timeout if timeout is None else timeout
-        if seconds > lost_terms.GRACE_SECONDS and lost_terms.is_trapped(self.loop):
+        if seconds > lost_terms.TRAPPED_SECONDS and lost_terms.is_trapped(self.loop):
             return self.cut_short(unsent)
         error = self.view.no_answer(unsent, seconds)
         if timeout == 0 and isinstance(error, Unavailable) and self.view.is_ready():
@@ -466,7 +466,7 @@ class Caller:
 
     def cut_short(self, unsent: bool) -> CoordError:
         """Return the exception of `no_answer` for a former leader's call that has timed out early."""
-        error = self.view.no_answer(unsent, lost_terms.GRACE_SECONDS)
+        error = self.view.no_answer(unsent, lost_terms.TRAPPED_SECONDS)
         error.args = (f"{str(error).rstrip('.')}. {_CUT_SHORT}",)
         return error
 

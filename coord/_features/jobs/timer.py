@@ -41,6 +41,7 @@ from coord._features.jobs.turn import State, Turn
 from coord._features.jobs.withdrawals import Withdrawals
 from coord._features.locks.hold import Hold
 from coord._platform.logs import Log
+from coord._process import stop_limits
 from coord._records.job_items import ANNOUNCED
 from coord._records.job_trigger import TRIGGERS, Trigger, read_trigger, triggered_job
 from coord._records.names import set_of, shown_job
@@ -68,8 +69,6 @@ _DECLINE_SECONDS = 1.0
 _CHECKS_MAX = 48
 #: Threads that one loop iteration starts. Each start waits for the GIL, and the loop must keep renewing the session.
 _STARTS_MAX = 4
-#: Seconds that a stop waits for the keys of withdrawn timetables to be deleted.
-_WITHDRAW_SECONDS = 2.0
 
 
 #: None until a schedule is declared and the coordinator has started.
@@ -183,7 +182,7 @@ class Timer:
 
         if not is_done():
             with suppress(CoordError):
-                loop.when(lambda: is_done() or None, min(deadline, loop.clock() + _WITHDRAW_SECONDS))
+                loop.when(lambda: is_done() or None, min(deadline, loop.clock() + stop_limits.WITHDRAW_SECONDS))
 
     def on_call(self, name: str, following: float) -> None:
         """Record that a schedule's function is being called. `following` is its next due time."""

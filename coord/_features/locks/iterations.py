@@ -63,7 +63,7 @@ class Iteration:
             # Later events do not postpone the error, or a busy loop that never checks `stopping` would never end.
             if work.interrupt_at is None:
                 quiet_seconds = QUIET_SECONDS * (2 if self._slow_seconds else 1)
-                work.interrupt_at = max(started + quiet_seconds, clock() + lost_terms.GRACE_SECONDS)
+                work.interrupt_at = max(started + quiet_seconds, clock() + lost_terms.TRAPPED_SECONDS)
             wait_for_update(self._caller, waits, is_ready, max(0.0, work.interrupt_at - clock()))
             if not is_ready():
                 report_stopping(holds[work])

@@ -38,7 +38,7 @@ def guarded(caller: Caller, steps: Steps) -> Steps:
 
 def _run_checked(holds: list[WorkHold], trapped: list[WorkHold], steps: Steps) -> Steps:
     """Run the steps until one of `holds` is lost. The holds in `trapped` are already lost, and allow a short wait."""
-    grace_until = clock() + lost_terms.GRACE_SECONDS
+    grace_until = clock() + lost_terms.TRAPPED_SECONDS
 
     def check() -> None:
         for hold in holds + trapped if clock() >= grace_until else holds:

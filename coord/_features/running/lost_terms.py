@@ -20,13 +20,13 @@ from coord._platform.threads import Waiter
 from coord.errors import LeadershipLost
 
 #: Seconds for which even a trapped function's call may wait. A working group responds sooner.
-GRACE_SECONDS = 2.0
+TRAPPED_SECONDS = 2.0
 #: Seconds between two checks during a wait. A `Waiter` accepts a single response, so a loss cannot wake it.
 CHECK_SECONDS = 1.0
 
 
 def is_trapped(loop: Loop | None, is_unwinding: bool = False) -> bool:
-    """Return whether the current thread's call must end once it has waited for `GRACE_SECONDS`.
+    """Return whether the current thread's call must end once it has waited for `TRAPPED_SECONDS`.
 
     is_unwinding: an exception may be propagating through the call, as through a release, so it does not show a cleanup.
     """
@@ -39,7 +39,7 @@ def wait(loop: Loop, waiter: Waiter, seconds: float, is_unwinding: bool = False)
     if not shortening_works() or type(waiter) is not Waiter:
         return waiter.wait(seconds)
     deadline = clock() + seconds
-    is_answered = waiter.wait(min(seconds, GRACE_SECONDS))
+    is_answered = waiter.wait(min(seconds, TRAPPED_SECONDS))
     while not is_answered and clock() < deadline and not is_trapped(loop, is_unwinding):
         is_answered = waiter.wait_idle(min(deadline - clock(), CHECK_SECONDS))
     return is_answered
@@ -49,7 +49,7 @@ def when(loop: Loop, condition: Callable[[], Any], deadline: float) -> Any:
     """Wait like `Loop.when`, but time out early if the caller is trapped."""
     if not shortening_works() or type(loop.waiter()) is not Waiter:
         return loop.when(condition, deadline)
-    value = loop.when(condition, min(deadline, loop.clock() + GRACE_SECONDS))
+    value = loop.when(condition, min(deadline, loop.clock() + TRAPPED_SECONDS))
     while value is None and loop.clock() < deadline and not is_trapped(loop):
         value = loop.when(condition, min(deadline, loop.clock() + CHECK_SECONDS))
     return value
@@ -59,8 +59,8 @@ def attempt_deadline(loop: Loop, started_at: float, deadline: float) -> float:
     """Return the deadline for the next attempt of a call that cannot check for a loss while an attempt blocks."""
     for work in shortening_works():
         if trapping_hold(work, loop):
-            return min(deadline, started_at + GRACE_SECONDS)
-        deadline = min(deadline, clock() + max(_seconds_until_trapped(work, loop), GRACE_SECONDS))
+            return min(deadline, started_at + TRAPPED_SECONDS)
+        deadline = min(deadline, clock() + max(_seconds_until_trapped(work, loop), TRAPPED_SECONDS))
     return deadline
 
 

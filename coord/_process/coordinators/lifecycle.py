@@ -41,7 +41,7 @@ from coord._platform.warn_once import WarnOnce
 from coord._process import delayed, startups, uwsgi
 from coord._process.coordinators.serving import Serving
 from coord._process.coordinators.start_threads import StartThreads
-from coord._process.shutdown import FINISH_SECONDS, STOP_SECONDS
+from coord._process.stop_limits import CLOSE_SECONDS, GRACE_SECONDS
 from coord.errors import ClosedError, ConfigurationError, Unavailable
 
 _log = Log("coord.host")
@@ -270,7 +270,7 @@ class Lifecycle:
         if not self.is_restartable:
             return
         if self.is_stopped:
-            self._between_runs(self._timeout + STOP_SECONDS + FINISH_SECONDS, lambda seconds: self._reset_if_stopped())
+            self._between_runs(self._timeout + CLOSE_SECONDS + GRACE_SECONDS, lambda seconds: self._reset_if_stopped())
         self._move({State.NEW: State.WAITING})
 
     def _reset_if_stopped(self) -> None:
@@ -309,7 +309,7 @@ class Lifecycle:
                 raise
             self._threads.outage.end(self.name)
             if self.is_stopped:  # the abort came too late
-                self.stop(STOP_SECONDS)
+                self.stop(CLOSE_SECONDS)
 
     def on_started(self) -> None:
         self._move(_ON_STARTED)
@@ -321,7 +321,7 @@ class Lifecycle:
         following = origin if self._caller.loop is None else State.STOPPED
         self._move({State.STARTING: following, State.ABORTING: State.STOPPED, State.RUNNING: State.STOPPED})
         if self.is_stopped and self.is_restartable:
-            self.stop(STOP_SECONDS)
+            self.stop(CLOSE_SECONDS)
 
     def _reset_run(self, forked: bool) -> None:
         self._inherited = False  # so that carrying a registration over does not count as a use
@@ -403,7 +403,7 @@ class Lifecycle:
         if not uwsgi.is_master() or self.state is not State.RUNNING:
             return
         if self._attaches and not caller.serving.decision().serves and not caller.loses_state_at_stop():
-            self.stop(STOP_SECONDS)
+            self.stop(CLOSE_SECONDS)
             self._leave_to_workers()
         elif self._master_warning.is_first():
             _log.warning(

@@ -22,7 +22,7 @@ from coord._backends.settings import Settings
 from coord._consensus.security.keys import Keys
 from coord._platform.signals import TERMINATION
 from coord._platform.threads import SIGNAL_CHECK_SECONDS
-from coord._process.shutdown import LEAVE_SECONDS
+from coord._process.stop_limits import LEAVE_SECONDS
 from coord.cli.cluster.settings import add_arguments, settings_of
 from coord.cli.output import complain, printable
 from coord.cli.subparsers import Subparsers

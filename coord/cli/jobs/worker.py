@@ -26,7 +26,7 @@ from coord._platform.clock import clock
 from coord._platform.signals import TERMINATION, available, die_of
 from coord._process import frameworks
 from coord._process.exit_threads import application_threads
-from coord._process.shutdown import FINISH_SECONDS, LEAVE_SECONDS
+from coord._process.stop_limits import GRACE_SECONDS, for_closing_worker
 from coord._process.who_serves import Evidence
 from coord.aio.bridge import bind_handles, spawn
 from coord.cli.flags import seconds
@@ -43,8 +43,6 @@ _EXIT_SECONDS = 3.0
 _THREAD_WARNING_SECONDS = 3.0
 #: Seconds that leftover threads get even if the work has used up the grace period.
 _THREAD_SECONDS_MIN = 1.0
-#: The same for closing the coordinator.
-_CLOSE_SECONDS_MIN = 1.0
 _HANGUP = available("SIGHUP")
 
 
@@ -67,10 +65,10 @@ def add_parser(subparsers: Subparsers) -> None:
     parser.add_argument(
         "--grace",
         type=seconds,
-        default=FINISH_SECONDS,
+        default=GRACE_SECONDS,
         metavar="DURATION",
         help="how long running work and non-daemon threads may take after the signal, such as 90 or 10m "
-        f"(default: {FINISH_SECONDS:g} s)",
+        f"(default: {GRACE_SECONDS:g} s)",
     )
     parser.set_defaults(func=worker)
 
@@ -194,8 +192,7 @@ class _Worker:
         if (caller := caller_of(here)).has_started:
             finishing.finish(caller, self._grace)
             end_blocks(caller, deadline)
-        # The grace period is for the work. Without a majority, closing would wait for all the rest of it.
-        here.stop(min(max(_CLOSE_SECONDS_MIN, deadline - clock()), LEAVE_SECONDS))
+        here.stop(for_closing_worker(deadline - clock()))
         spawn(lambda: _exit_after_grace(deadline, OK if failure is None else FAILED))
         if failure is not None:
             raise failure

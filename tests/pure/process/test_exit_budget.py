@@ -3,7 +3,7 @@
 from types import SimpleNamespace
 from unittest.mock import Mock
 
-from coord._process import shutdown
+from coord._process import shutdown, stop_limits
 
 
 def test_an_elastic_group_and_another_group_share_the_time_for_closing(monkeypatch):
@@ -13,12 +13,12 @@ def test_an_elastic_group_and_another_group_share_the_time_for_closing(monkeypat
         monkeypatch.setattr(shutdown, name, SimpleNamespace(all=lambda: [handle]))
     monkeypatch.setattr(shutdown, "_running", lambda: [handle])
     monkeypatch.setattr(shutdown, "_finish_all", lambda: 0.0)
-    monkeypatch.setattr(shutdown, "clock", lambda: shutdown.FINISH_SECONDS + sum(timeouts))
+    monkeypatch.setattr(shutdown, "clock", lambda: stop_limits.GRACE_SECONDS + sum(timeouts))
     shutdown._stop_all()
     monkeypatch.undo()
     assert len(timeouts) == 2
     assert min(timeouts) >= 2
-    assert sum(timeouts) <= shutdown.STOP_SECONDS
+    assert sum(timeouts) <= stop_limits.CLOSE_SECONDS
 
 
 def test_the_work_and_the_open_blocks_share_the_rest_of_the_grace_period(monkeypatch):
@@ -31,4 +31,4 @@ def test_the_work_and_the_open_blocks_share_the_rest_of_the_grace_period(monkeyp
     monkeypatch.setattr(shutdown, "clock", lambda: 5 + sum(timeouts))
     shutdown._stop_all()
     monkeypatch.undo()
-    assert timeouts == [shutdown.FINISH_SECONDS - 5, 0]
+    assert timeouts == [stop_limits.GRACE_SECONDS - 5, 0]

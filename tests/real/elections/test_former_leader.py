@@ -32,7 +32,7 @@ GRACE = 0.02
 
 @pytest.fixture(autouse=True)
 def short_grace(monkeypatch):
-    monkeypatch.setattr(lost_terms, "GRACE_SECONDS", GRACE)
+    monkeypatch.setattr(lost_terms, "TRAPPED_SECONDS", GRACE)
     monkeypatch.setattr(lost_terms, "CHECK_SECONDS", GRACE)
 
 

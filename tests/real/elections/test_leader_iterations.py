@@ -27,7 +27,7 @@ from support.waiting import MAX_WAIT, until
 def here(monkeypatch):
     monkeypatch.setattr(planner, "_STABLE_SECONDS", 0.0)  # assigns the shard without waiting for more workers
     monkeypatch.setattr(iterations, "QUIET_SECONDS", 0.0)
-    monkeypatch.setattr(lost_terms, "GRACE_SECONDS", 0.01)
+    monkeypatch.setattr(lost_terms, "TRAPPED_SECONDS", 0.01)
     with coord.Node(options=STEADY, registry=None) as here:
         yield here
 

@@ -9,7 +9,7 @@ import pytest
 
 pytest.importorskip("yaml")
 
-from coord._process import shutdown
+from coord._process import stop_limits
 from real.k8s import guide, isolation
 from real.k8s.guide import BUDGET, CONTAINER, DEPLOYMENT, EXAMPLE, HEADLESS, POD, REPORT_SECONDS, WEB, variables_of
 
@@ -43,7 +43,7 @@ def test_the_manifests_of_the_statefulset_are_consistent() -> None:
 
 def test_nothing_kills_a_worker_before_it_has_left_the_group() -> None:
     (graceful,) = map(int, re.findall(r"--graceful-timeout=(\d+)", " ".join(CONTAINER["command"])))
-    assert graceful > max(shutdown.FINISH_SECONDS + shutdown.STOP_SECONDS, shutdown.LEAVE_SECONDS)
+    assert graceful > max(stop_limits.GRACE_SECONDS + stop_limits.CLOSE_SECONDS, stop_limits.LEAVE_SECONDS)
     assert POD["terminationGracePeriodSeconds"] > CONTAINER["lifecycle"]["preStop"]["sleep"]["seconds"] + graceful
 
 

@@ -12,6 +12,7 @@ import coord
 import coord.aio
 from coord._features.calls.caller import caller_of
 from coord._features.locks import closing
+from coord._process import stop_limits
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT
 
@@ -23,7 +24,7 @@ KEPT = "still running: a block of lock 'lock'"
 
 @pytest.fixture(autouse=True)
 def short_allowance(monkeypatch):
-    monkeypatch.setattr(closing, "DAEMON_SECONDS", ALLOWANCE)
+    monkeypatch.setattr(stop_limits, "DAEMON_SECONDS", ALLOWANCE)
 
 
 @pytest.fixture
@@ -65,7 +66,7 @@ def is_held(other):
 
 
 def test_a_break_does_not_cancel_the_task_that_stops(here, other, monkeypatch):
-    monkeypatch.setattr(closing, "DAEMON_SECONDS", ENDLESS)
+    monkeypatch.setattr(stop_limits, "DAEMON_SECONDS", ENDLESS)
 
     async def main():
         async for _ in rows(here.lock("lock")):
@@ -152,7 +153,7 @@ def test_a_block_whose_task_only_fetched_an_item_gets_the_grace_period(here, oth
 
 def test_the_short_wait_starts_when_the_task_has_ended(here, other, caplog, monkeypatch):
     """Otherwise a slow cleanup would leave no time for closing the generator, and the session would be kept."""
-    monkeypatch.setattr(closing, "DAEMON_SECONDS", MAX_WAIT)
+    monkeypatch.setattr(stop_limits, "DAEMON_SECONDS", MAX_WAIT)
     caller = caller_of(here.sync)
 
     async def consume(stream, has_fetched):

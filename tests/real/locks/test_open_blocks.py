@@ -12,7 +12,7 @@ import coord.aio
 from coord._features import finishing
 from coord._features.calls.caller import caller_of
 from coord._features.locks import closing
-from coord._process import shutdown
+from coord._process import stop_limits
 from support import server
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
@@ -220,14 +220,14 @@ def test_a_wait_outside_a_block_lasts_until_the_end_of_the_stop(here, pool, gate
 
 
 def test_a_wait_in_a_leader_only_call_does_not_stall_the_stop(here, pool, gate, monkeypatch):
-    monkeypatch.setattr(closing, "DAEMON_SECONDS", ENDLESS)
+    monkeypatch.setattr(stop_limits, "DAEMON_SECONDS", ENDLESS)
     call = pool.submit(in_leader_only, here, lambda: gate.reached.set() or here.wait())
     begin_stop(here, pool, gate).result(MAX_WAIT)
     assert call.result(MAX_WAIT) is True
 
 
 def test_a_short_leader_only_call_can_still_use_locks(here, pool, gate, monkeypatch):
-    monkeypatch.setattr(closing, "DAEMON_SECONDS", ENDLESS)
+    monkeypatch.setattr(stop_limits, "DAEMON_SECONDS", ENDLESS)
 
     @here.leader_only("leader")
     def work(leadership):
@@ -242,7 +242,7 @@ def test_a_short_leader_only_call_can_still_use_locks(here, pool, gate, monkeypa
 
 
 def test_a_leader_only_call_on_a_daemon_thread_gets_half_of_its_lock_delay(here, other, pool, gate, monkeypatch):
-    monkeypatch.setattr(closing, "DAEMON_SECONDS", 0)
+    monkeypatch.setattr(stop_limits, "DAEMON_SECONDS", 0)
 
     @here.leader_only("leader", lock_delay=MAX_WAIT)
     def work(leadership):
@@ -322,7 +322,7 @@ def test_a_stop_that_blocks_the_holder_releases_its_lock(here, other, pool, form
 
 @pytest.mark.parametrize("is_daemon", [False, True])
 def test_a_block_that_remains_is_named_and_keeps_the_session(here, other, pool, gate, caplog, monkeypatch, is_daemon):
-    monkeypatch.setattr(closing, "DAEMON_SECONDS", 0.05)
+    monkeypatch.setattr(stop_limits, "DAEMON_SECONDS", 0.05)
     errors = []
 
     def work():
@@ -354,8 +354,8 @@ def test_the_warning_names_only_the_first_blocks_that_remain(here, pool, caplog)
 
 
 def test_a_stop_continues_the_grace_period_of_a_plugin(here, pool, gate, monkeypatch):
-    monkeypatch.setattr(shutdown, "FINISH_SECONDS", ENDLESS)
-    monkeypatch.setattr(shutdown, "_LAST_SECONDS", 0.05)
+    monkeypatch.setattr(stop_limits, "GRACE_SECONDS", ENDLESS)
+    monkeypatch.setattr(stop_limits, "LAST_SECONDS", 0.05)
     caller = caller_of(here)
     call = pool.submit(in_statement, here, gate)
     assert gate.reached.wait(MAX_WAIT)
@@ -368,7 +368,7 @@ def test_a_stop_continues_the_grace_period_of_a_plugin(here, pool, gate, monkeyp
 
 @pytest.mark.parametrize("ending", ["stop", "suspend", "both"])
 def test_a_leader_only_call_keeps_the_leadership(here, other, pool, gate, ending, monkeypatch):
-    monkeypatch.setattr(closing, "DAEMON_SECONDS", 0)
+    monkeypatch.setattr(stop_limits, "DAEMON_SECONDS", 0)
     election = here.election("leader", lock_delay=0)
     election.on_elected(lambda leadership: leadership.stopping.wait())
     election.volunteer()
@@ -389,8 +389,8 @@ def test_a_leader_only_call_keeps_the_leadership(here, other, pool, gate, ending
 def test_an_exit_runs_the_handlers_and_then_waits_for_a_daemon_thread(tmp_path):
     source = f"""
 import atexit, threading, coord
-from coord._features.locks import closing
-closing.DAEMON_SECONDS = 60
+from coord._process import stop_limits
+stop_limits.DAEMON_SECONDS = 60
 here = coord.open(data_dir={str(tmp_path)!r}, registry=None)
 entered = threading.Event()
 

@@ -83,7 +83,10 @@ def reject_token(scene):
 
 def iterate(scene):
     if not any(work.job for work in enclosing_works()):  # a stop lets a job wait
-        with mock.patch.object(iterations, "QUIET_SECONDS", 0.0), mock.patch.object(lost_terms, "GRACE_SECONDS", GRACE):
+        with (
+            mock.patch.object(iterations, "QUIET_SECONDS", 0.0),
+            mock.patch.object(lost_terms, "TRAPPED_SECONDS", GRACE),
+        ):
             next(scene.watch)
 
 
@@ -112,7 +115,7 @@ def as_job(scene):
 
 def may_wait(scene, term):
     def wait():
-        with mock.patch.object(lost_terms, "GRACE_SECONDS", GRACE):
+        with mock.patch.object(lost_terms, "TRAPPED_SECONDS", GRACE):
             return not raises(coord.LeadershipLost, scene.here.lock("busy").acquire, True, 3 * GRACE)
 
     return scene.show(term, wait)

@@ -14,8 +14,8 @@ pytestmark = pytest.mark.newest
 BEGIN = """
 import asyncio, atexit, multiprocessing, os, sys, tempfile, threading, time
 import coord
-from coord._process import exit_threads, shutdown
-shutdown.FINISH_SECONDS = 100.0
+from coord._process import exit_threads, shutdown, stop_limits
+stop_limits.GRACE_SECONDS = 100.0
 started = threading.Event()
 
 def connect():
@@ -84,7 +84,7 @@ def output(tmp_path, program, *, is_interrupted=False):
         IN_CHILD,
         "from concurrent.futures import ProcessPoolExecutor\n"
         "idle = ProcessPoolExecutor(1, multiprocessing.get_context('spawn')); idle.submit(int).result(); main()",
-        "exit_threads._BUSY_SECONDS = 100; main(); shared.submit(time.sleep, 0.5)",
+        "stop_limits.EXECUTOR_SECONDS = 100; main(); shared.submit(time.sleep, 0.5)",
     ],
     ids=["main process", "multiprocessing child", "idle process pool", "briefly busy pool"],
 )
@@ -119,7 +119,8 @@ running.wait()
         "def task():\n"
         "    while not thread._shutdown: time.sleep(0.01)\n"
         "    continue_working()\n"
-        "exit_threads._BUSY_SECONDS = 0.1; pool = ThreadPoolExecutor(1); pool.submit(int).result(); pool.submit(task)",
+        "stop_limits.EXECUTOR_SECONDS = 0.1\n"
+        "pool = ThreadPoolExecutor(1); pool.submit(int).result(); pool.submit(task)",
     ],
     ids=["thread", "executor"],
 )
@@ -148,8 +149,8 @@ atexit.register(lambda: print(here.once("last", key="k")(lambda: "ran")(), as_le
 
 def test_an_exit_handler_can_end_a_run_after_the_grace_period(tmp_path):
     program = """
-shutdown.FINISH_SECONDS = 0.1
-shutdown._LAST_SECONDS = 100
+stop_limits.GRACE_SECONDS = 0.1
+stop_limits.LAST_SECONDS = 100
 here = connect()
 stop = threading.Event()
 
@@ -179,7 +180,7 @@ started.wait()
 def test_a_stuck_run_gets_at_most_one_grace_period(tmp_path, ending, long_waits):
     program = """
 from coord._features import finishing
-shutdown._LAST_SECONDS = 0.1
+stop_limits.LAST_SECONDS = 0.1
 await_work = finishing._await_work
 clock = shutdown.clock
 
@@ -279,7 +280,7 @@ def test_an_interrupted_wait_leaves_the_rest_of_the_exit_intact(tmp_path):
 import signal
 from concurrent.futures import ThreadPoolExecutor
 signal.signal(signal.SIGINT, signal.default_int_handler)
-shutdown._LAST_SECONDS = 0.1
+stop_limits.LAST_SECONDS = 0.1
 here = connect()
 pool = ThreadPoolExecutor(1)
 worker = pool.submit(threading.current_thread).result()
@@ -298,8 +299,8 @@ started.wait()
 
 SIGNALLED = """
 import signal
-shutdown._LAST_SECONDS = 0.0
-shutdown._DUPLICATE_SECONDS = 100.0
+stop_limits.LAST_SECONDS = 0.0
+stop_limits.DUPLICATE_SECONDS = 100.0
 here = connect()
 handled = threading.Semaphore(0)
 status = 0
@@ -324,7 +325,9 @@ def test_duplicates_of_the_stop_signal_do_not_cut_the_work_short(tmp_path, regis
     assert output(tmp_path, SIGNALLED + program).split() == ["finished", "handler"]
 
 
-@pytest.mark.parametrize("setting", ["status = 1", "shutdown._DUPLICATE_SECONDS = 0.0"], ids=["abort", "later signal"])
+@pytest.mark.parametrize(
+    "setting", ["status = 1", "stop_limits.DUPLICATE_SECONDS = 0.0"], ids=["abort", "later signal"]
+)
 def test_a_signal_that_is_not_a_duplicate_ends_the_wait(tmp_path, setting):
     program = f"{setting}; as_job(lambda: work(1, 1000)); started.wait()"
     assert output(tmp_path, SIGNALLED + program, is_interrupted=True) == ""
@@ -446,9 +449,8 @@ print(idle.submit(abs, -1).result())
 def test_a_supervisor_whose_main_thread_has_ended_warns_that_its_work_has_stopped(tmp_path, work, is_warned):
     program = f"""
 import logging
-from coord._features import finishing
 from coord._platform import logs
-finishing._CHILDREN_SECONDS = 0.0
+stop_limits.CHILDREN_SECONDS = 0.0
 logging.basicConfig(stream=sys.stdout)
 context = multiprocessing.get_context("fork")
 may_end = context.Event()

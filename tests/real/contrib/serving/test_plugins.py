@@ -128,7 +128,7 @@ def test_a_second_lifespan_serves_after_the_first_ended_during_the_start(here, m
         finally:
             steps.append("ended")
 
-    monkeypatch.setattr("coord._process.startups.FINISH_SECONDS", 0.0)  # the first stop gives up waiting
+    monkeypatch.setattr("coord._process.stop_limits.ABORT_SECONDS", 0.0)  # the first stop gives up waiting
     monkeypatch.setattr(backend, "begin_run", slow_begin_run)
     monkeypatch.setattr(backend, "forget_run", lambda forked: (steps.append("reset"), forget_run(forked)))
     ran, lifespan = declare(here), asgi.lifespan(here)

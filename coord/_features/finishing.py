@@ -1,4 +1,9 @@
-"""Finishes a coordinator's work before it stops: runs of jobs, leader hooks and shard functions, then open blocks."""
+"""Takes a coordinator through the phases of a stop, which `coord._client.stop_state` defines.
+
+`draining` (DRAINING) is the first step of an exit. `finish` (FINISHING) precedes the application's teardown, and is
+called by plugins and by the exit. `finish_for_stop` (FINISHING, then CLOSING) is the first half of every `stop`.
+Each step waits for jobs, leader hooks and shard functions. Only the last one ends the open blocks of locks.
+"""
 
 from __future__ import annotations
 
@@ -21,12 +26,8 @@ from coord._records.names import job_of_lock, shown_job
 
 _log = Log("coord.jobs")
 
-#: When `finish` was first called. A later `stop` continues that grace period.
-_STARTED_AT: CallerVar[float | None] = CallerVar(lambda: None, per_run=True)
 #: The candidates that were closed for the stop, each with its term.
-_CLOSING: CallerVar[list[tuple[Candidate, Term | None]]] = CallerVar(list, per_run=True)
-#: Whether `begin_finishing` has been called, after which runs are rejected permanently.
-_IS_FINISHING: CallerVar[bool] = CallerVar(bool, per_run=True)
+_CLOSED_CANDIDATES: CallerVar[list[tuple[Candidate, Term | None]]] = CallerVar(list, per_run=True)
 
 
 @contextmanager
@@ -36,19 +37,20 @@ def draining(caller: Caller) -> Iterator[Callable[[float], None]]:
     Exit handlers may still use the coordinator. New runs are therefore rejected only until the block ends, and
     candidates without work stay open.
     """
-    jobs = caller.jobs
+    stop = caller.running_loop().stop_state
     try:
+        with caller.jobs.condition:
+            stop.is_draining = True
         _signal_work(caller, keep_idle=True)
         _warn_if_children_keep_running(caller)
         yield partial(_await_drained, caller)
     finally:
-        with jobs.condition:
-            jobs.stopping = _IS_FINISHING.get(caller)
+        stop.is_draining = False
 
 
 def _warn_if_children_keep_running(caller: Caller) -> None:
     """Warn later if the process is a supervisor whose main thread has only started its children, as in django-q."""
-    had_work = TIMER.get(caller) is not None or WORKERS.get(caller) or _CLOSING.get(caller)
+    had_work = TIMER.get(caller) is not None or WORKERS.get(caller) or _CLOSED_CANDIDATES.get(caller)
     if had_work and caller.serving.active and has_children():
         loop = caller.running_loop()
         message = (
@@ -59,9 +61,9 @@ def _warn_if_children_keep_running(caller: Caller) -> None:
 
 
 def _await_drained(caller: Caller, timeout: float) -> None:
-    if caller.jobs.timed_out:
-        return
     loop = caller.running_loop()
+    if loop.stop_state.has_work_timed_out:
+        return
     started = loop.clock()
     _await_work(caller, started + timeout)
     closing.await_calls(caller, started + stop_limits.for_calls(timeout))
@@ -78,38 +80,38 @@ def _await_drained(caller: Caller, timeout: float) -> None:
 
 def begin_finishing(caller: Caller) -> None:
     """Set `stopping` for all leader hooks and shard functions, and reject new runs. Idempotent, and does not block."""
-    _IS_FINISHING.set(caller, True)
+    stop = caller.running_loop().stop_state
+    with caller.jobs.condition:
+        stop.is_finishing = True
     _signal_work(caller, keep_idle=False)
 
 
 def _signal_work(caller: Caller, *, keep_idle: bool) -> None:
-    with caller.jobs.condition:
-        caller.jobs.stopping = True
     if (timer := TIMER.get(caller)) is not None:
         timer.begin_close()
     for worker in WORKERS.get(caller)[:]:
         worker.begin_close()
-    _CLOSING.get(caller).extend(begin_close_all(caller, keep_idle=keep_idle))
+    _CLOSED_CANDIDATES.get(caller).extend(begin_close_all(caller, keep_idle=keep_idle))
 
 
 def finish(caller: Caller, timeout: float) -> None:
     """Finish the running work ahead of the application's own teardown, which can still take locks."""
-    started = caller.running_loop().clock()
-    if _STARTED_AT.get(caller) is None:
-        _STARTED_AT.set(caller, started)
-    _finish_work(caller, timeout)
+    loop = caller.running_loop()
+    started = loop.clock()
+    if loop.stop_state.grace_started_at is None:
+        loop.stop_state.grace_started_at = started
+    _signal_and_await_work(caller, timeout)
     closing.await_calls(caller, started + stop_limits.for_calls(timeout))
 
 
-def _finish_work(caller: Caller, timeout: float) -> bool:
+def _signal_and_await_work(caller: Caller, timeout: float) -> bool:
     """Call `begin_finishing`, and wait for the running work.
 
     Returns False if work is still running after `timeout` seconds, or if the caller is part of that work. The work's
     lock must then be kept. Once a wait has timed out, later calls return False immediately.
     """
     loop = caller.running_loop()
-    jobs = caller.jobs
-    if jobs.timed_out:
+    if loop.stop_state.has_work_timed_out:
         return False
     deadline = loop.clock() + timeout
     begin_finishing(caller)
@@ -128,7 +130,7 @@ def _finish_work(caller: Caller, timeout: float) -> bool:
         )
     if (timer := TIMER.get(caller)) is not None:
         timer.await_withdrawals(deadline)
-    jobs.timed_out = not finished and loop.clock() >= deadline
+    loop.stop_state.has_work_timed_out = not finished and loop.clock() >= deadline
     return finished
 
 
@@ -136,7 +138,7 @@ def _await_work(caller: Caller, deadline: float) -> bool:
     loop = caller.running_loop()
     jobs = caller.jobs
     finished = True
-    for candidate, term in dict(_CLOSING.get(caller)).items():
+    for candidate, term in dict(_CLOSED_CANDIDATES.get(caller)).items():
         finished &= candidate.stuck.await_tasks(term, deadline - loop.clock())
     for worker in WORKERS.get(caller)[:]:
         finished &= worker.wait_stopped(deadline)
@@ -162,16 +164,16 @@ def finish_for_stop(caller: Caller, timeout: float | None, close_seconds: float)
 
     close_seconds: the time for closing if `timeout` is None and no work is running.
     """
-    clock = caller.running_loop().clock
-    started = clock()
-    earlier = _STARTED_AT.get(caller)
+    loop = caller.running_loop()
+    started = loop.clock()
+    earlier = loop.stop_state.grace_started_at
     seconds = grace_seconds(0.0 if earlier is None else started - earlier) if timeout is None else timeout
     closing.exempt_enclosing(caller)  # another thread may be stopping the coordinator too
-    finished = _finish_work(caller, seconds)
+    finished = _signal_and_await_work(caller, seconds)
     closing.await_calls(caller, started + stop_limits.for_calls(seconds))
-    closing.refuse_locks(caller)
+    loop.stop_state.is_closing = True
     if finished:
         begin_finishing(caller)  # another thread may have started a campaign during those waits
         finished = _await_work(caller, started + seconds)
     finished &= closing.end_blocks(caller, started + seconds)
-    return finished, stop_limits.for_closing(timeout, clock() - started, close_seconds)
+    return finished, stop_limits.for_closing(timeout, loop.clock() - started, close_seconds)

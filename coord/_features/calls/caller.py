@@ -67,19 +67,15 @@ class _Diagnosing(Protocol):
 
 
 class Jobs:
-    """The currently running jobs of `coord._features.jobs.once`, and the state of `coord._features.finishing`."""
+    """The running jobs of one coordinator, for which a stop waits."""
 
     def __init__(self) -> None:
-        #: Guards the other attributes.
+        #: Guards the other attributes. A stop starts under it too, so that each run is either awaited or rejected.
         self.condition = InterruptSafeCondition()
         #: The ids of the threads that are running jobs, by run.
         self.threads: dict[object, int] = {}
         #: For each run, the name of its lock, and the thread or task that executes its function.
         self.executing: set[tuple[str, object]] = set()
-        #: The coordinator is stopping, so no new job may start.
-        self.stopping = False
-        #: The stop has already waited as long as it may.
-        self.timed_out = False
 
     @contextmanager
     def awaited(self) -> Iterator[None]:
@@ -224,6 +220,11 @@ class Caller:
         """The loop, or None until it has an engine. This is for code that must not wait for a start."""
         loop = self.loop
         return loop if loop is not None and loop.has_engine else None
+
+    @property
+    def is_ending_work(self) -> bool:
+        """See `StopState.is_ending_work`."""
+        return (loop := self.loop) is not None and loop.stop_state.is_ending_work
 
     @property
     def is_deferred(self) -> bool:

@@ -256,7 +256,7 @@ class Candidate(Owner):
             if self not in candidates:
                 candidates.append(self)
         # After the registration, so that a concurrent stop either closes this candidate or is noticed here.
-        if (loop := self._caller.loop) is not None and loop.is_closing:
+        if (loop := self._caller.loop) is not None and loop.stop_state.is_closing:
             check_acquire(self._caller, election_lock(self.name))
 
     def _attach(self, loop: Loop) -> None:

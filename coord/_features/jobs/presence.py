@@ -195,7 +195,7 @@ class Announcer:
         self._backoff.failed(error, self._loop.clock())
         self._is_denied = isinstance(error, AuthenticationError)
         is_lasting = self._is_denied or isinstance(error, QuotaExceeded)
-        if is_lasting and not self._caller.jobs.stopping and self._warning.is_first():
+        if is_lasting and not self._caller.is_ending_work and self._warning.is_first():
             _log.warning("Other processes cannot see that %s runs schedules: %s", self._loop.name, error)
 
 

@@ -74,9 +74,9 @@ class RunHolds:
         self.has_raised = False
         self._has_ended = False
         self._forfeited = _FORFEITED.get(caller)
-        jobs = caller.jobs
+        stop = store.loop.stop_state
         self.losses = RunLosses(
-            store.loop, state_of(self.first).lease, lambda: jobs.stopping, takes_hold=not period.is_resumable
+            store.loop, state_of(self.first).lease, lambda: stop.is_ending_work, takes_hold=not period.is_resumable
         )
         self._is_cancellable = False
         self._record = RunRecord({})

@@ -95,7 +95,9 @@ class Timer:
 
     def __init__(self, caller: Caller, loop: Loop) -> None:
         # A restart replaces the caller's `Jobs`, while a run of this timer may still be in progress.
-        self._caller, self._loop, self._jobs, self._serving = caller, loop, caller.jobs, caller.serving
+        self._caller = caller
+        self._loop = loop
+        self._serving = caller.serving
         self._entries: dict[str, Turn] = {}
         self._feeds: dict[str, Feed] = {}
         self._is_closed = False
@@ -155,7 +157,7 @@ class Timer:
 
     @property
     def _stopping(self) -> bool:
-        return self._is_closed or self._jobs.stopping or not self._loop.running
+        return self._is_closed or self._loop.stop_state.is_ending_work or not self._loop.running
 
     def unserved(self) -> list[Work]:
         served = serving_workers(CoordinatorStore(self._caller), without=self._caller.owner)

@@ -97,7 +97,7 @@ def _must_stop(work: RunningWork, hold: WorkHold) -> bool:
 
 def _error_of(hold: WorkHold) -> CoordError:
     remedy = "Let this error end the function, or catch it to clean up."
-    if isinstance(caller := hold.caller, Caller) and caller.jobs.stopping:
+    if isinstance(caller := hold.caller, Caller) and caller.is_ending_work:
         return ClosedError(f"The iteration was interrupted, because {caller.name!r} is stopping. {remedy}")
     state = "was lost" if hold.was_lost else "is being given up"
     return LeadershipLost(f"The iteration was interrupted, because {hold.subject} {state}. {remedy}")

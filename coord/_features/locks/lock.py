@@ -526,7 +526,7 @@ class Acquisition:
         """Occupy the handle with a new hold, which either comes from the cache or is ready to be requested."""
         lock = self._lock
         while True:
-            if loop.is_closing:
+            if loop.stop_state.is_closing:
                 closing.check_acquire(lock._caller, lock.name)
             waiter = new_waiter(loop)
             hold = self.hold = lock._new_hold(loop, waiter.done, self._waits)
@@ -561,7 +561,7 @@ class Acquisition:
     def _is_granted(self, loop: Loop, request: LockRequest, is_answered: bool) -> bool:
         """End the wait, and return whether the lock was granted. Raises an error unless the lock was merely busy."""
         caller = self._lock._caller
-        if loop.is_closing:
+        if loop.stop_state.is_closing:
             closing.check_acquire(caller, request.name)
         if not is_answered and request.take_claim():
             if (refusal := loop.engine.own.refusal) is not None:

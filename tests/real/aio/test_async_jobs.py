@@ -210,7 +210,7 @@ def test_stop_waits_for_a_running_job_and_starts_no_other(node: coord.Node, here
         hanging = Hanging(here)
         task = await hanging.start()
         stopping = asyncio.ensure_future(here.stop(MAX_WAIT))
-        await asyncio.to_thread(until, lambda: here.caller.jobs.stopping)
+        await asyncio.to_thread(until, lambda: here.caller.is_ending_work)
         with pytest.raises(coord.ClosedError, match="was not started"):
             await here.once("other", key="monday")(asyncio.sleep)(0)
         assert not stopping.done()
@@ -234,8 +234,8 @@ def test_stop_after_the_event_loop_waits_for_the_record(
         await asyncio.to_thread(gate.reached.wait, MAX_WAIT)
 
     run(main())
-    jobs = here.caller.jobs
-    opener = threading.Thread(target=lambda: (until(lambda: jobs.stopping), gate.opened.set()))
+    caller = here.caller
+    opener = threading.Thread(target=lambda: (until(lambda: caller.is_ending_work), gate.opened.set()))
     opener.start()
     node.stop(MAX_WAIT)
     opener.join()

@@ -71,7 +71,7 @@ def test_stop_waits_until_the_run_and_the_next_due_time_are_recorded(tmp_path):
         @node.schedule("job", HOUR)
         def job():
             began.set()
-            until(lambda: caller.jobs.stopping)
+            until(lambda: caller.is_ending_work)
 
         make_due(node)
         assert began.wait(MAX_WAIT)

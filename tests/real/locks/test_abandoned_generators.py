@@ -57,7 +57,7 @@ async def stop(here):
 
 
 async def wait_for_signal(here):
-    assert await asyncio.to_thread(caller_of(here.sync).loop.closing.wait, MAX_WAIT)
+    assert await asyncio.to_thread(caller_of(here.sync).loop.stop_state.signalled.wait, MAX_WAIT)
 
 
 def is_held(other):
@@ -163,7 +163,7 @@ def test_the_short_wait_starts_when_the_task_has_ended(here, other, caplog, monk
             await asyncio.Event().wait()
         finally:
             await wait_for_signal(here)
-            waits = closing._STOP.get(caller).awaited_since
+            waits = closing._AWAITED.get(caller).awaited_since
             for block in list(waits):
                 waits[block] -= MAX_WAIT  # the cleanup has taken that long
 
@@ -209,7 +209,7 @@ def test_a_generator_that_is_being_closed_gets_the_grace_period(here, other, cap
         await asyncio.wait([consumer])
         # The stop's thread must not find the generator abandoned before this task has started to close it.
         has_started = threading.Event()
-        caller_of(here.sync).loop.closing.listeners.append(lambda: has_started.wait(MAX_WAIT))
+        caller_of(here.sync).loop.stop_state.signalled.listeners.append(lambda: has_started.wait(MAX_WAIT))
         stopping = asyncio.create_task(stop(here))
         cleanup = asyncio.create_task(close(streams))
         await is_cleaning.wait()

@@ -63,7 +63,7 @@ def begin_stop(here, pool, *gates):
     for gate in gates:
         assert gate.reached.wait(MAX_WAIT)
     stop = pool.submit(here.stop, ENDLESS)
-    assert caller_of(here).loop.closing.wait(MAX_WAIT)
+    assert caller_of(here).loop.stop_state.signalled.wait(MAX_WAIT)
     return stop
 
 
@@ -233,7 +233,7 @@ def test_a_short_leader_only_call_can_still_use_locks(here, pool, gate, monkeypa
     def work(leadership):
         gate.reached.set()
         leadership.lost.wait(MAX_WAIT)
-        caller_of(here).loop.closing.wait(0.2)
+        caller_of(here).loop.stop_state.signalled.wait(0.2)
         return in_statement(here, lambda: "result")
 
     call = pool.submit(until, work)
@@ -248,7 +248,7 @@ def test_a_leader_only_call_on_a_daemon_thread_gets_half_of_its_lock_delay(here,
     def work(leadership):
         gate.reached.set()
         leadership.stopping.wait(MAX_WAIT)
-        caller_of(here).loop.closing.wait(0.5)
+        caller_of(here).loop.stop_state.signalled.wait(0.5)
         with here.lock("lock"):
             return here.config.put("finished", True)
 
@@ -270,6 +270,21 @@ def test_a_long_lock_delay_leaves_half_of_the_grace_period_to_the_teardown(here,
             wait(20)
         finishing.finish(caller, 20)
     assert len(waits) == 2 and max(waits) <= 10
+
+
+@pytest.mark.parametrize("is_stopped", [False, True])
+def test_the_end_of_a_drain_admits_jobs_again_unless_a_stop_has_started(here, is_stopped):
+    job = here.once("job", key=lambda: "key")(lambda: "ran")
+    with finishing.draining(caller_of(here)):
+        with pytest.raises(coord.ClosedError):
+            job()
+        if is_stopped:
+            finishing.begin_finishing(caller_of(here))  # as a signal handler's `stop` does
+    if is_stopped:
+        with pytest.raises(coord.ClosedError):
+            job()
+    else:
+        assert job() == "ran"
 
 
 def test_a_leader_that_was_elected_during_the_wait_for_work_is_awaited_too(here, pool, gate):
@@ -360,7 +375,7 @@ def test_a_stop_continues_the_grace_period_of_a_plugin(here, pool, gate, monkeyp
     call = pool.submit(in_statement, here, gate)
     assert gate.reached.wait(MAX_WAIT)
     finishing.finish(caller, ENDLESS)
-    finishing._STARTED_AT.set(caller, finishing._STARTED_AT.get(caller) - ENDLESS)
+    caller.loop.stop_state.grace_started_at -= ENDLESS
     assert is_free(here, "teardown")
     pool.submit(here.stop).result(MAX_WAIT)
     assert not call.done()

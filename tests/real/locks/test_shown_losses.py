@@ -106,7 +106,7 @@ def as_job(scene):
         scene.lose(hold)
         scene.lose_the_rest()
         pool.submit(here.stop)
-        until(lambda: caller_of(here).jobs.stopping)
+        until(lambda: caller_of(here).is_ending_work)
         scene.show(hold, lambda: None)
 
     with ThreadPoolExecutor(1) as pool:
@@ -163,7 +163,7 @@ def as_block(scene):
         with scene.here.lock("lock") as hold:
             scene.lose_the_rest()
             pool.submit(scene.here.stop)
-            until(lambda: state_of(hold).lost.is_set and caller_of(hold).loop.closing.is_set())
+            until(lambda: state_of(hold).lost.is_set and caller_of(hold).loop.stop_state.signalled.is_set())
             scene.show(hold, lambda: None)
 
     with ThreadPoolExecutor(1) as pool:

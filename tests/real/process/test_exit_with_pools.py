@@ -23,7 +23,7 @@ def connect():
 
 def wait_for_exit(here):
     started.set()
-    while not here._caller.jobs.stopping:
+    while not here._caller.is_ending_work:
         time.sleep(0.01)
 """
 POOLS = """

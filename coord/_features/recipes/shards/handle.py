@@ -142,7 +142,7 @@ class Shards:
         if self._closed or self._function is None:
             return
         self._worker = worker = Worker(self._caller, loop, self._settings, self._function)
-        if self._closed or self._caller.jobs.stopping:
+        if self._closed or self._caller.is_ending_work:
             worker.begin_close()  # a concurrent `close` or `stop` may have missed it
 
     def _carry_over(self, forked: bool) -> None:

@@ -44,10 +44,10 @@ _EVENTS_MAX = 100_000
 _OLDEST_HOLD = "coord_named_lock_oldest_hold_seconds"
 #: Maps (kind, event) to the counters to increment and the counter that sums the duration. The keys omit the name.
 _COUNTED: dict[tuple[str, str], tuple[tuple[Key, ...], Key | None]] = {
-    (LOCK, events.GRANTED): ((("coord_named_lock_wait_seconds", "count"),), ("coord_named_lock_wait_seconds", "sum")),
+    (LOCK, events.ACQUIRED): ((("coord_named_lock_wait_seconds", "count"),), ("coord_named_lock_wait_seconds", "sum")),
     (LOCK, events.ENDED): ((("coord_named_lock_hold_seconds", "count"),), ("coord_named_lock_hold_seconds", "sum")),
     (LOCK, events.LOST): ((("coord_named_lock_losses",),), None),
-    (ELECTION, events.GRANTED): ((("coord_election_leader_changes",),), None),
+    (ELECTION, events.ACQUIRED): ((("coord_election_leader_changes",),), None),
     (ELECTION, events.FAILED): ((("coord_election_hook_errors",),), None),
     **{
         (JOB, result): (
@@ -182,7 +182,7 @@ class PerNameTotals:
         for (event, name), each in sums.items():
             if _has_series(name):
                 rows.append((self._subject(name), event, len(each), sum(each)))
-            elif event == events.GRANTED and is_shard_lock(name):
+            elif event == events.ACQUIRED and is_shard_lock(name):
                 self._shard_moves += len(each)
         return [row for row in rows if (row[0][0], row[1]) in _COUNTED]
 

@@ -31,7 +31,11 @@ LOSSES = ("expired", "superseded", "lapsed", "closed", "stopped", "gone", "ttl",
 _DELIBERATE_LOSSES = ("closed", "stopped", "revoked")
 
 #: Lock event kinds: granted after a wait, hold ended, lock lost, and job run succeeded or failed.
-GRANTED, ENDED, LOST, SUCCEEDED, FAILED = "granted", "ended", "lost", "succeeded", "failed"
+ACQUIRED = "granted"
+ENDED = "ended"
+LOST = "lost"
+SUCCEEDED = "succeeded"
+FAILED = "failed"
 #: The event kind, the name of the lock, and a duration in seconds.
 Event = tuple[str, str, float]
 
@@ -180,7 +184,7 @@ class Counters:
 
     def lock_granted(self, name: str, waited: float) -> None:
         self.lock_wait.add(waited)
-        self.events.append((GRANTED, name, waited))
+        self.events.append((ACQUIRED, name, waited))
         if self.published:
             self.changed()
 

@@ -14,19 +14,24 @@ from coord.errors import CoordError
 from coord.transports.base import Arrival, PeerEvent
 
 
-class Engine(Context, Protocol):
-    """The interface that a member or client provides to its event loop and to the API handles."""
+class LocalState(Protocol):
+    """The part of an engine that most handles need: this process's lock requests and session, and the failure."""
 
     #: The error that stopped the engine permanently, or None.
     failure: CoordError | None
-    #: When a group's only member has its next heartbeat, while it is idle. Otherwise None.
-    idle_until: float | None
 
     @property
     def requests(self) -> LockRequests: ...
 
     @property
     def own(self) -> OwnSession: ...
+
+
+class Engine(LocalState, Context, Protocol):
+    """The interface that a member or client provides to its event loop."""
+
+    #: When a group's only member has its next heartbeat, while it is idle. Otherwise None.
+    idle_until: float | None
 
     @property
     def watches(self) -> Sized: ...

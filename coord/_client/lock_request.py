@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final, Literal
 
 from coord._client.gate_notice import ttl_refusal
 from coord._client.lease import HoldLease, Lease
@@ -15,12 +15,35 @@ from coord._consensus.security.permissions import not_allowed
 from coord._records.names import shown_lock
 from coord.errors import ConfigurationError, CoordError, QueueFull, QuotaExceeded
 
-#: Request states. LEAVING means that a release or cancellation is in flight.
-NEW, SUBMITTED, WAITING, HELD, LEAVING, OVER = "new", "asked", "waiting", "held", "leaving", "over"
-#: The state of a request that uses a hold of `coord._client.lock_cache`. The loop does not track it.
-BORROWED = "borrowed"
-#: The outcomes of a request.
-GRANTED, DENIED, REFUSED = "granted", "denied", "refused"
+State = Literal["new", "asked", "waiting", "held", "borrowed", "leaving", "over"]
+NEW: Final = "new"
+#: The acquire command is queued or in flight. After an inline call, the caller may already have its outcome.
+SUBMITTED: Final = "asked"
+WAITING: Final = "waiting"
+HELD: Final = "held"
+#: The request uses a hold of `coord._client.lock_cache`. The loop does not track it.
+BORROWED: Final = "borrowed"
+#: A release or a cancellation is in flight.
+LEAVING: Final = "leaving"
+OVER: Final = "over"
+
+#: The states that can follow each state. A request returns to NEW when it has to be sent again, as in a new session.
+#: Only the tests check this table, because the check would slow every lock.
+TRANSITIONS: dict[State, set[State]] = {
+    NEW: {SUBMITTED, BORROWED, LEAVING, OVER},
+    SUBMITTED: {NEW, WAITING, HELD, LEAVING, OVER},
+    WAITING: {NEW, HELD, LEAVING, OVER},
+    HELD: {NEW, LEAVING, OVER},
+    BORROWED: {HELD, OVER},
+    LEAVING: {OVER},
+    OVER: set(),
+}
+
+#: The result that the caller gets, or "" until then. DENIED: the lock is taken. REFUSED: see `LockRequest.error`.
+Outcome = Literal["", "granted", "denied", "refused"]
+GRANTED: Final = "granted"
+DENIED: Final = "denied"
+REFUSED: Final = "refused"
 
 #: Called with a reply of the machine, or with an exception.
 Done = Callable[[Any], None]
@@ -117,12 +140,11 @@ class LockRequest:
         #: The application's object for this hold. A callback may refer to it weakly, so it must stay alive.
         self.holder: object = None
         self.claim = [True]
-        self.state = NEW
+        self.state: State = NEW
         #: (session, id) identifies the request in the group. Both are 0 until the request is numbered.
         self.session = 0
         self.id = 0
-        #: "granted", "denied", or "refused", with `error`; "" until `notify` is called.
-        self.outcome = ""
+        self.outcome: Outcome = ""
         self.error: CoordError | None = None
         self.token = 0
         self.slot = 0

@@ -31,6 +31,7 @@ from coord._client.lock_request import (
     WAITING,
     Done,
     LockRequest,
+    Outcome,
     ignore,
     refusal,
 )
@@ -554,7 +555,7 @@ class LockRequests:
         request.error = error
         self._announce(request, REFUSED, self._context.now)
 
-    def _announce(self, request: LockRequest, outcome: str, now: float) -> None:
+    def _announce(self, request: LockRequest, outcome: Outcome, now: float) -> None:
         """Notify the caller of the outcome, unless the caller has stopped waiting.
 
         A caller that has stopped waiting cleans up by calling `abandon`.

@@ -186,7 +186,7 @@ class Coordinator:
             return False
         loop = self._caller.running_loop()
         loop.check()
-        view, own = self._caller.view, loop.engine.own
+        view, own = self._caller.view, loop.local.own
         deadline = self._caller.deadline(loop, timeout)
         # Waits for the session too: a refusal arrives one round trip after the leader is known.
         if timeout != 0 and loop.when(lambda: (own.is_open and view.is_ready()) or None, deadline):

@@ -117,7 +117,7 @@ def _signal_and_await_work(caller: Caller, timeout: float) -> bool:
     begin_finishing(caller)
     finished = _await_work(caller, deadline)
     if not finished and (names := _awaited_jobs(caller)):
-        if loop.engine.lease.is_valid(loop.clock()):
+        if loop.local.own.lease.is_valid(loop.clock()):
             advice = "To wait longer, use `coord worker --grace` or call stop(timeout=...)."
         else:
             advice = "Their functions may have ended, but no result can be recorded without a valid session."

@@ -119,12 +119,12 @@ class Session:
     # -- internal
 
     def _lease(self) -> Lease:
-        return self._caller.running_loop().engine.lease
+        return self._caller.running_loop().local.own.lease
 
     def _watch(self, watcher: Callable[[Lease, str], None]) -> None:
         """Call `watcher` on the loop's thread whenever the state has changed."""
         loop = self._caller.running_loop()
-        loop.post(lambda: loop.engine.own.watchers.append(watcher))
+        loop.post(lambda: loop.local.own.watchers.append(watcher))
 
 
 def _call(fn: Callable[[str], object], state: str) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from coord._consensus.machine.cluster_clock import NANOSECONDS
-from coord._consensus.machine.lock_table import GRANTED, LockEvent
+from coord._consensus.machine.lock_table import NEW_HOLD, LockEvent
 from coord._records.names import ELECTION, election_of_lock
 from coord._reporting.vacancies import REMEMBERED_MAX
 
@@ -26,7 +26,7 @@ class ElectionHistory:
             lock = event.name
             if not lock.startswith(ELECTION):
                 continue
-            if event.kind == GRANTED:
+            if event.kind == NEW_HOLD:
                 _store_bounded(self._granted_at, lock, wall)
             # An unknown grant precedes the snapshot, so its term counts as long.
             term = wall - self._granted_at.get(lock, 0)

@@ -25,7 +25,9 @@ EPOCH_SHIFT = 39
 
 #: Events for a request. GONE: it no longer holds or waits. CHANGED: its hold has a new value or mode, or was cached,
 #: recalled or revoked.
-GRANTED, GONE, CHANGED = "granted", "gone", "changed"
+NEW_HOLD = "granted"
+GONE = "gone"
+CHANGED = "changed"
 
 #: A lock-delay: (end for exclusive requests, end for shared requests, the lost owner or "" if there were several).
 #: Times are nanoseconds of cluster time.
@@ -93,7 +95,7 @@ class Waiting(NamedTuple):
 class LockEvent(NamedTuple):
     """A change in a request's status, reported to the driver."""
 
-    #: GRANTED, GONE or CHANGED.
+    #: NEW_HOLD, GONE or CHANGED.
     kind: str
     #: The lock's name.
     name: str
@@ -408,7 +410,7 @@ class LockTable:
         lock.timeouts = None
         self.ttls.granted(id, now)
         self._touched[name] = lock
-        self._events.append((GRANTED, name, session, request))
+        self._events.append((NEW_HOLD, name, session, request))
         return hold
 
     def pump(self, lock: LockRecord, index: int, now: int) -> None:
@@ -643,7 +645,7 @@ class LockTable:
         lost = [(item.name, *id) for id, item in gone if id not in newer._holds and id not in newer._waits]
         granted = [(hold.name, *id) for id, hold in newer._holds.items() if id not in self._holds]
         changed = [(hold.name, *id) for id, hold in newer._holds.items() if self._holds.get(id, hold) != hold]
-        for kind, found in ((GONE, lost), (GRANTED, granted), (CHANGED, changed)):
+        for kind, found in ((GONE, lost), (NEW_HOLD, granted), (CHANGED, changed)):
             for name, session, request in sorted(found):
                 yield kind, name, session, request
 

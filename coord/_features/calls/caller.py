@@ -145,7 +145,7 @@ class Caller:
 
     def loses_state_at_stop(self) -> bool:
         """Return whether a restart would end something: a hold, a watch, a membership or an ephemeral key."""
-        if self._owns_state or ((loop := self.loop_with_engine) is not None and loop.engine.requests.held):
+        if self._owns_state or ((loop := self.loop_with_engine) is not None and loop.local.requests.held):
             return True
         return any(isinstance(each, _Inheritable) and each._ends_at_stop() for each in self._registrations.all())
 
@@ -281,7 +281,7 @@ class Caller:
 
     def _own_keys(self, loop: Loop) -> None:
         loop.keep_alive = self
-        loop.engine.own.has_keys = True
+        loop.local.own.has_keys = True
 
     def started(self) -> None:
         """Call the functions that were waiting for startup. Called once the loop is running."""
@@ -365,7 +365,7 @@ class Caller:
         Raises QuotaExceeded if the group rejects the session.
         """
         loop = self.running_loop()
-        own = loop.engine.own
+        own = loop.local.own
         if own.is_open:
             return
         previous = own.refusal
@@ -438,7 +438,7 @@ class Caller:
         timeout, loop = self.await_start(timeout), self.running_loop()
         future, seconds = loop.future(), self._seconds(timeout)
         done = _Completion(self, future, convert, timeout)
-        if (refusal := loop.engine.own.refusal) is not None:
+        if (refusal := loop.local.own.refusal) is not None:
             loop.check()
             done(refusal)
         elif steps.propose_until(loop, maker, arguments, done, loop.clock() + seconds) is None:
@@ -460,7 +460,7 @@ class Caller:
         error = self.view.no_answer(unsent, seconds)
         if timeout == 0 and isinstance(error, Unavailable) and self.view.is_ready():
             return Unavailable(_NO_TIME, leader=error.leader)
-        refusal = None if (loop := self.loop_with_engine) is None else loop.engine.own.refusal
+        refusal = None if (loop := self.loop_with_engine) is None else loop.local.own.refusal
         if refusal is not None and isinstance(error, OutcomeUnknown):
             return OutcomeUnknown(f"{error}. {refusal}", leader=error.leader)
         return error

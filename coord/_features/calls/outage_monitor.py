@@ -37,7 +37,7 @@ class OutageMonitor:
 
     def __call__(self) -> None:
         loop = self._loop
-        own = loop.engine.own
+        own = loop.local.own
         now = loop.clock()
         if (view := self._view()) is None or own.leaving or own.refusal is not None:
             return

@@ -24,7 +24,7 @@ def facts_in_use(caller: Caller, name: str) -> LockFacts:
     loop = caller.running_loop()
     loop.check()
     deadline = loop.clock() + caller.default_timeout
-    facts, own = caller.view.lock(name), loop.engine.requests.cache.holds.get(name)
+    facts, own = caller.view.lock(name), loop.local.requests.cache.holds.get(name)
     own_id = None if own is None else (own.grant.session, own.grant.id)
     if unknown := set(facts.cached) - {own_id}:
         deadline = min(deadline, loop.clock() + RECALL_NANOSECONDS / NANOSECONDS)

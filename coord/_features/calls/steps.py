@@ -97,7 +97,7 @@ def write(
     if not (caller.default_timeout if timeout is None else timeout):
         caller.require_time(timeout)
     while True:
-        if not loop.engine.own.is_open:
+        if not loop.local.own.is_open:
             yield partial(caller.await_session, deadline)
             if loop.clock() >= deadline:
                 raise caller.no_answer(True, timeout)

@@ -194,7 +194,7 @@ class Campaign:
         if term.state is not State.CAMPAIGNING:
             return True
         is_queued = request_of(term.leadership).state == WAITING
-        return is_queued and not term.loop.engine.requests.expects_first_grants(term.loop.clock(), grants_by)
+        return is_queued and not term.loop.local.requests.expects_first_grants(term.loop.clock(), grants_by)
 
     def await_answer(self, loop: Loop, seconds: float, grants_by: float = -math.inf) -> None:
         """Wait until `is_answered`, for at most `seconds`."""
@@ -256,7 +256,7 @@ class Campaign:
             finally:
                 self.condition.notify_all()
                 self.condition.release()
-        elif loop.engine.failure is not None:
+        elif loop.local.failure is not None:
             # The loop has stopped and runs no more timers.
             loop.dispatcher.run(partial(self.run_locked, act, *arguments, timeout=-1))
         else:
@@ -313,13 +313,13 @@ class Campaign:
             self.has_requested = True
             request = request_of(term.leadership)
             request.priority = min(request.priority + boost, PRIORITY_MAX)
-            loop.engine.requests.acquire(request)
+            loop.local.requests.acquire(request)
         self._owner.on_activity_changed()
 
     def _on_ended(self, term: Term, backoff: float = 0.0, boost: int = 0) -> None:
         """Forget an ENDED term, and campaign again after `backoff` seconds."""
         self.term = None
-        self._error = term.loop.engine.failure
+        self._error = term.loop.local.failure
         if backoff:
             self._is_backing_off = True
             term.loop.later(backoff, partial(self.run_locked, self._end_backoff))
@@ -343,7 +343,7 @@ class Campaign:
             loop.engine.check_outage(term.succeeds_lapse_at, partial(self.run_locked, self._on_outage_checked, term))
         elif term.apply(Event.GRANTED):
             self._logged_refusal = ""
-            loop.engine.own.watchers.append(self._watcher)
+            loop.local.own.watchers.append(self._watcher)
             _log.log(
                 self._wording.level,
                 "%s: %s %r, token %d",
@@ -361,7 +361,7 @@ class Campaign:
     def _on_outage_checked(self, term: Term, was_outage: bool) -> None:
         """Start a term that was granted ahead of the other candidates, or pass the lock on to them."""
         term.succeeds_lapse_at = None
-        if was_outage and term.loop.engine.failure is None:
+        if was_outage and term.loop.local.failure is None:
             self._on_response(term, request_of(term.leadership))
         else:
             self._abandon(term)
@@ -370,7 +370,7 @@ class Campaign:
         if not term.apply(Event.WITHDRAWN):
             return
         self.refusal = error
-        if term.loop.engine.failure is None and str(error) != self._logged_refusal:
+        if term.loop.local.failure is None and str(error) != self._logged_refusal:
             self._logged_refusal = str(error)
             message = "%s: the campaign for election %r was refused and will be retried: %s"
             _log.warning(message, term.loop.name, self._name, error)
@@ -378,7 +378,7 @@ class Campaign:
 
     def _abandon(self, term: Term) -> None:
         if term.apply(Event.WITHDRAWN):
-            term.loop.engine.requests.abandon(request_of(term.leadership))
+            term.loop.local.requests.abandon(request_of(term.leadership))
             state_of(term.leadership).retire()
             self._on_ended(term)
 
@@ -397,7 +397,7 @@ class Campaign:
         if term.leadership.held():
             self.step_down(term, Cause.FAILURE)
         elif term.may_have_tasks:
-            term.loop.engine.requests.end_if_run_out(request_of(term.leadership), term.loop.clock())
+            term.loop.local.requests.end_if_run_out(request_of(term.leadership), term.loop.clock())
             self._expire(term, SUSPENDED)
 
     def step_down(self, term: Term, cause: Cause, successor: str = "") -> None:
@@ -483,7 +483,7 @@ class Campaign:
         if is_delayed and request.state == HELD and calls_of(term.leadership):
             loop.later(_CALLS_SECONDS, partial(self.run_locked, self._give_up, term, since))
         else:
-            loop.engine.requests.lapse(request)
+            loop.local.requests.lapse(request)
 
     def _end_boost(self, term: Term, former: LockRequest) -> None:
         """Queue again with the ordinary priority, if the `former` hold has not passed to the request of `term`."""
@@ -500,7 +500,7 @@ class Campaign:
         elif term.apply(Event.CALLS_ENDED):
             self._owner.on_work_ended(term)
             done = partial(self.run_locked, self._on_released, term)
-            term.loop.engine.requests.release(request_of(term.leadership), done, term.successor)
+            term.loop.local.requests.release(request_of(term.leadership), done, term.successor)
 
     def _on_released(self, term: Term, reply: object) -> None:
         if term.apply(Event.RELEASED):

@@ -279,7 +279,7 @@ class Election:
 
     def _await_term(self, loop: Loop, seconds: float) -> Term | None:
         """Call `Campaign.enter_body` for the function that calls this method."""
-        if not seconds and loop.engine.own.refusal is None:
+        if not seconds and loop.local.own.refusal is None:
             # As for a lock, `timeout=0` does not wait in the queue, but does wait for the group's response.
             self._campaign.await_answer(loop, self._caller.default_timeout)
         return self._campaign.enter_body(loop, Scope(sys._getframe(1)), seconds)
@@ -287,7 +287,7 @@ class Election:
     def _not_elected(self, seconds: float) -> CoordError:
         if not self._campaign.is_wanted:
             return LockTimeout(f"The candidate for election {self.name!r} resigned or was closed before being elected.")
-        refusal = self._caller.running_loop().engine.own.refusal or self._campaign.refusal
+        refusal = self._caller.running_loop().local.own.refusal or self._campaign.refusal
         why = f". The campaign was refused: {refusal}" if refusal is not None else ""
         if not why and (notice := gate_notice(self._caller)):
             why = f". {notice}"

@@ -138,7 +138,7 @@ class Leadership(Hold):
         if len(data) > LOCK_VALUE_BYTES_MAX:
             raise QuotaExceeded(f"the value has {len(data)} bytes (limit {LOCK_VALUE_BYTES_MAX}); nothing was changed")
         self.check()
-        requests = self._loop.engine.requests
+        requests = self._loop.local.requests
         answer = self._send("update", lambda request, done: requests.set_value(request, data, done))
         if answer is None:
             raise OutcomeUnknown(

@@ -57,7 +57,7 @@ def mark_candidate(loop: Loop, owner: str, metrics: Address | None) -> None:
         nonlocal lock
         if lock is not None:
             lock.touch()
-        elif loop.engine.requests.uses(ELECTION):
+        elif loop.local.requests.uses(ELECTION):
             lock = process_locks.ProcessLock(_lock_name(owner), "" if metrics is None else metrics.text)
             loop.at_end.append(lock.release)
 
@@ -77,7 +77,7 @@ def why_not_elected(
     if not holders:
         return f"election {election!r} has no leader"
     holder = holders[0]
-    lease = loop.engine.lease
+    lease = loop.local.own.lease
     if holder.owner == caller.owner:
         # A restarted member has the same name as its previous process.
         if holder.session != lease.session or not lease.is_valid(loop.clock()):

@@ -71,7 +71,7 @@ class StuckWork:
         """
         if term is None or not term.may_have_tasks:
             return True
-        if term.needs_this_thread() or term.loop.engine.failure is not None:
+        if term.needs_this_thread() or term.loop.local.failure is not None:
             return False  # if the member has stopped, the lock is lost anyway
         if term.wait_until(lambda: not term.may_have_tasks, max(0.0, timeout)):
             return True
@@ -84,7 +84,7 @@ class StuckWork:
         """Take the `on_stuck` action unless the work stops in time after a loss or a transfer."""
         if not term.may_have_work:
             return
-        if term.loop.engine.failure is None:
+        if term.loop.local.failure is None:
             term.loop.later(self._stop_timeout, partial(_on_new_thread, term, partial(self._check, term, 0.0)))
         elif (term.threads or term.body) and not term.needs_this_thread():
             # The member is stopping and runs no more timers.
@@ -161,7 +161,7 @@ class StuckWork:
 
     def _record(self, term: Term, event: str, *, is_new: bool, timeout: float = math.inf) -> None:
         loop = term.loop
-        if loop.engine.failure is not None or loop.engine.own.leaving:
+        if loop.local.failure is not None or loop.local.own.leaving:
             return  # a write would fail, or start the coordinator again
         text = f"The work did not stop within {self._stop_timeout:g} s after {event}"
         record_stuck(

@@ -103,7 +103,7 @@ class Admission:
             if any(state_of(hold).has_ended for hold in holds[:-1]):
                 self.abandon()
                 continue
-            is_after_outage = self._store.loop.engine.own.recovered_at is not None
+            is_after_outage = self._store.loop.local.own.recovered_at is not None
             if not (is_after_outage and (yield partial(awaits_survivor, self._caller, self._store, self._period))):
                 self.holds = holds
                 return
@@ -136,7 +136,7 @@ class Admission:
     def _try(self, lock: Lock) -> Generator[Step, Any, Any]:
         """Acquire `lock` and return the hold, unless that means waiting for a run that the call should skip."""
         while (hold := (yield Acquire(lock, 0))) is None:
-            delay = self._store.loop.engine.requests.gate.remaining(self._store.clock())
+            delay = self._store.loop.local.requests.gate.remaining(self._store.clock())
             if delay and (yield partial(waits_after_restart, self._caller)):
                 if not self._seconds_left():
                     return None

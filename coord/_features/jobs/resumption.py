@@ -276,7 +276,7 @@ class RunHolds:
         loop = self._store.loop
         now = loop.clock()
         # A process that fails its health check is meant to lose its jobs.
-        is_healthy = now < loop.engine.own.beat_by
+        is_healthy = now < loop.local.own.beat_by
         return reason in ("expired", LAPSED) and state_of(hold).lease.was_interrupted(now) and is_healthy
 
     def _request_next(self) -> None:
@@ -285,7 +285,7 @@ class RunHolds:
         if self._has_ended:  # another thread may have given up only the previous holds
             self.release_in_background()
         elif unanswered:
-            loop.post(partial(loop.engine.requests.acquire, unanswered[0]))
+            loop.post(partial(loop.local.requests.acquire, unanswered[0]))
         else:
             start_thread(loop, f"job-resume {self._period.name}", partial(self._keep_resuming, self._latest))
 

@@ -201,7 +201,7 @@ class HoldState:
 
     def _is_unhealthy(self) -> bool:
         lease = self.request.lease
-        return lease is not None and self.loop.engine.own.withholds_renewals(lease, self.loop.clock())
+        return lease is not None and self.loop.local.own.withholds_renewals(lease, self.loop.clock())
 
     # -- ending
 
@@ -225,7 +225,7 @@ class HoldState:
         else:  # after a loss, a job that has exceeded its time limit is still running
             self.request.promises.clear()
         if self.request.state != OVER:
-            self.loop.post(partial(self.loop.engine.requests.abandon, self.request))
+            self.loop.post(partial(self.loop.local.requests.abandon, self.request))
 
     def release_if_kept(self) -> None:
         if self.phase is Phase.KEPT:
@@ -259,7 +259,7 @@ class HoldState:
         """Lose an overdue hold whose work has stopped. That work is unfinished, even if the lease has recovered."""
         if self.stopping.is_set and not self._end and self._pid == os.getpid():
             self.lose(LAPSED, _OVERDUE)
-            self.loop.post(partial(self.loop.engine.requests.lapse, self.request))
+            self.loop.post(partial(self.loop.local.requests.lapse, self.request))
 
     def lose_if_cut_short(self) -> None:
         """Lose an overdue hold whose work has ended, if that work may have reacted to `stopping`."""
@@ -306,7 +306,7 @@ class HoldState:
     # -- on the loop's thread
 
     def renew(self, ttl: float, done: Callable[[Any], None]) -> None:
-        self.loop.engine.requests.renew(self.request, ttl, self.loop.clock(), done)
+        self.loop.local.requests.renew(self.request, ttl, self.loop.clock(), done)
         self._set_timer()
 
     def _on_lost(self, request: LockRequest, reason: str) -> None:
@@ -349,7 +349,7 @@ class HoldState:
     def _on_timer(self, due: float) -> None:
         if due == self._timer_due:
             self._timer_due = math.inf
-            self.loop.engine.requests.end_if_run_out(self.request, self.loop.clock())
+            self.loop.local.requests.end_if_run_out(self.request, self.loop.clock())
             self._set_timer()
 
 

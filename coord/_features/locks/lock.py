@@ -499,7 +499,7 @@ class Acquisition:
                 return
             loop = caller.running_loop()
         deadline = loop.clock() + seconds
-        if not loop.engine.own.is_open and caller.view.is_ready():
+        if not loop.local.own.is_open and caller.view.is_ready():
             yield partial(caller.await_session, min(deadline, loop.clock() + caller.default_timeout))
         while True:
             hold, waiter = self._new_attempt(loop, new_waiter)
@@ -535,7 +535,7 @@ class Acquisition:
             lock._occupy(hold, self._user, self._in_block)
             if not lock._cached:
                 break
-            if loop.engine.requests.acquire_locally(request_of(hold), loop.clock()):
+            if loop.local.requests.acquire_locally(request_of(hold), loop.clock()):
                 return hold, waiter
             if request_of(hold).state == NEW:
                 break
@@ -555,7 +555,7 @@ class Acquisition:
             yield partial(_check_not_behind_writer, self._lock, hold)
         if request.notified or (yield WaitStep(waiter, deadline - loop.clock())):
             return True
-        longer = loop.engine.requests.doubtful_until - loop.clock()
+        longer = loop.local.requests.doubtful_until - loop.clock()
         return not self._waits and longer > 0 and (yield WaitStep(waiter, longer))
 
     def _is_granted(self, loop: Loop, request: LockRequest, is_answered: bool) -> bool:
@@ -564,7 +564,7 @@ class Acquisition:
         if loop.stop_state.is_closing:
             closing.check_acquire(caller, request.name)
         if not is_answered and request.take_claim():
-            if (refusal := loop.engine.own.refusal) is not None:
+            if (refusal := loop.local.own.refusal) is not None:
                 raise copy_error(refusal)
             if not self._waits and request.state != WAITING:  # an unanswered recall means that the lock is taken
                 raise caller.no_answer(True, None)
@@ -771,7 +771,7 @@ def timed_out(lock: Lock, function: str = "") -> LockTimeout:
 def has_outage(caller: Caller) -> bool:
     """Return whether an outage of the running coordinator has been logged, and has not ended. Never blocks."""
     loop = caller.loop_with_engine
-    return loop is not None and not caller.lifecycle.start_pending and loop.engine.own.outage.has_started
+    return loop is not None and not caller.lifecycle.start_pending and loop.local.own.outage.has_started
 
 
 def gate_notice(caller: Caller) -> str:
@@ -780,7 +780,7 @@ def gate_notice(caller: Caller) -> str:
     Return "" if the group's latest reply gave no reason.
     """
     loop = caller.loop_with_engine
-    return "" if loop is None else loop.engine.requests.gate.text(loop.clock())
+    return "" if loop is None else loop.local.requests.gate.text(loop.clock())
 
 
 def _check_label(label: str) -> str:

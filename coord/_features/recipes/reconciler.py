@@ -87,7 +87,7 @@ class Reconciler:
         """Schedule a reconciliation, because the desired state has changed. This also retries a failed watch."""
         if self._ended is not None:
             with self._condition:
-                self._ended = loop.engine.failure
+                self._ended = loop.local.failure
         loop.post(partial(self._begin, loop))
 
     def _wait(self, loop: Loop, condition: Callable[[], bool], deadline: float) -> bool:
@@ -113,7 +113,7 @@ class Reconciler:
 
     def _end(self, loop: Loop, error: CoordError) -> None:
         """Handle the end of the watch. While the coordinator runs, the cause may be temporary, as with QueueFull."""
-        if loop.engine.failure is None:
+        if loop.local.failure is None:
             self._following = None
             if self._wants_keys() or self._written or self._busy:
                 self._log_unreadable(loop, error)
@@ -175,7 +175,7 @@ class Reconciler:
         self._advance(loop)
 
     def _refuse(self, loop: Loop, error: CoordError) -> None:
-        if loop.engine.failure is None:
+        if loop.local.failure is None:
             _log.warning("%s: %s cannot be changed now: %s", loop.name, self._prefix, error)
         with self._condition:
             self._refusal = error

@@ -48,7 +48,7 @@ def report_session_id(loop: Loop, session: int) -> None:
 def report_skip(loop: Loop | None) -> None:
     """Record that a call was skipped because it did not get its lock. That shows a loss unless the session is valid."""
     if loop is not None and loop.running:
-        report_state(loop.engine.lease.state(loop.clock()))
+        report_state(loop.local.own.lease.state(loop.clock()))
 
 
 def report_watching() -> None:

@@ -42,7 +42,7 @@ class RunLosses:
     def __init__(self, loop: Loop, lease: Lease, is_stopping: Callable[[], bool], *, takes_hold: bool) -> None:
         self._is_stopping = is_stopping
         self._lease = lease
-        self._instance = loop.engine.own.instance
+        self._instance = loop.local.own.instance
         self._started_at = loop.clock()
         self._moment = next_moment()
         self.has_returned = False
@@ -69,7 +69,7 @@ class RunLosses:
 
     def is_replaced_by(self, loop: Loop, session: int) -> bool:
         """Return whether `session`, which belongs to `loop`, has replaced the session in which the run started."""
-        return self._instance == loop.engine.own.instance and session != self._lease.session
+        return self._instance == loop.local.own.instance and session != self._lease.session
 
     @property
     def allows_new_hold(self) -> bool:
@@ -99,5 +99,5 @@ class RunLosses:
             return self._lease.confirmed_at >= returned_at or self.may_be_unfinished(loop.clock()) or None
 
         if self._signs & JOB.voids_result_after_outage and not is_decided():
-            loop.post(loop.engine.own.renew_now)
+            loop.post(loop.local.own.renew_now)
             loop.when(is_decided, returned_at + loop.engine.options.lease)

@@ -44,7 +44,7 @@ class TransactionLedger:
         self._open: set[int] = set()
         self._unanswered = 0
         # A stop changes the session's state before it closes the session.
-        loop.post(lambda: loop.engine.own.watchers.append(lambda lease, state: self._flush()))
+        loop.post(lambda: loop.local.own.watchers.append(lambda lease, state: self._flush()))
 
     def stem(self, caller: Caller, timeout: float | None) -> str:
         """Return the ID prefix for the current session. Queries the group once per session; may raise Unavailable."""
@@ -53,7 +53,7 @@ class TransactionLedger:
         deadline, version = caller.deadline(loop, timeout), 0
         caller.await_session(deadline)
         while (known := self._stem)[0] != (session := loop.engine.numbering.session):
-            if loop.engine.own.is_open:
+            if loop.local.own.is_open:
                 seconds = max(_BATCH_SECONDS, deadline - loop.clock())
                 stem, version = caller.consensus("transactions").stem(session, seconds)
                 if stem is not None and active("transactions", version):

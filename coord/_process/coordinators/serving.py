@@ -332,7 +332,7 @@ class Serving:
 
     def _is_starting(self, loop: Loop) -> bool:
         """Return whether the application's startup is still in progress, as in the wait for a migration's lock."""
-        requests = loop.engine.requests
+        requests = loop.local.requests
         is_waiting = len(requests) > requests.held or self.is_loading
         return self.awaits_request and is_waiting and not self.unserved
 

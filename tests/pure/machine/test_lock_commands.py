@@ -11,7 +11,7 @@ from coord._consensus.machine import commands, replies
 from coord._consensus.machine.cluster_clock import TIME_MAX
 from coord._consensus.machine.commands import EPOCH_MAX, WINDOW
 from coord._consensus.machine.limits import Limits
-from coord._consensus.machine.lock_table import CHANGED, GONE, GRANTED
+from coord._consensus.machine.lock_table import CHANGED, GONE, NEW_HOLD
 from coord._consensus.machine.state_machine import TICK_LOCKS_MAX, Machine
 from pure.machine.lock_scenarios import EPOCH, TERM, A, B, C, Locks
 
@@ -34,7 +34,7 @@ def test_a_free_lock_is_granted_in_the_entry_that_requests_it(locks: Locks) -> N
     held = locks.machine.locks.hold(A, request)
     assert held == ("l", A, request, "owner 7", False, 0, locks.token(), 3, b"host 1", 1000, locks.index)
     assert locks.machine.locks.holders("l") == [held]
-    assert locks.events() == [(GRANTED, "l", A, request)]
+    assert locks.events() == [(NEW_HOLD, "l", A, request)]
 
 
 def test_a_request_for_a_held_lock_waits_and_is_granted_on_release(locks: Locks) -> None:
@@ -50,7 +50,7 @@ def test_a_request_for_a_held_lock_waits_and_is_granted_on_release(locks: Locks)
     assert locks.machine.locks.waiting(B, second) is None
     held = locks.machine.locks.hold(B, second)
     assert held == ("l", B, second, "owner 8", False, 0, locks.token(), 4, b"v", 1500, locks.index)
-    assert locks.events() == [(GONE, "l", A, first), (GRANTED, "l", B, second)]
+    assert locks.events() == [(GONE, "l", A, first), (NEW_HOLD, "l", B, second)]
 
 
 def test_two_requests_of_one_session_exclude_each_other(locks: Locks) -> None:
@@ -82,7 +82,7 @@ def test_nothing_is_granted_before_there_is_an_epoch_and_everything_is_served_wi
     locks.events()
     assert locks.apply(commands.set_epoch(EPOCH)) is None
     assert locks.machine.epoch == EPOCH
-    assert locks.events() == [(GRANTED, name, A, waiting[name]) for name in ("a", "b", "c")]
+    assert locks.events() == [(NEW_HOLD, name, A, waiting[name]) for name in ("a", "b", "c")]
     assert {locks.machine.locks.holders(name)[0].token for name in waiting} == {locks.token()}
     assert locks.waiting("a") == [(B, behind)]
 
@@ -412,7 +412,7 @@ def test_cancelling_a_blocking_waiter_lets_the_next_one_in(locks: Locks) -> None
     locks.events()
     assert locks.cancel(B, writer) == (replies.OK, locks.index, 1)
     assert locks.held_by() == [(A, holder), (C, reader)]
-    assert locks.events() == [(GONE, "l", B, writer), (GRANTED, "l", C, reader)]
+    assert locks.events() == [(GONE, "l", B, writer), (NEW_HOLD, "l", C, reader)]
 
 
 def test_a_cancelled_holder_gives_the_lock_to_the_next_without_delay(locks: Locks) -> None:
@@ -524,7 +524,7 @@ def test_a_downgrade_has_a_new_token_and_admits_shared_waiters(locks: Locks) -> 
     assert locks.held_by() == [(A, request), *readers]
     assert {hold.token for hold in locks.machine.locks.holders("l")} == {locks.token()}
     assert locks.waiting() == [(B, writer)]
-    assert locks.events() == [(CHANGED, "l", A, request), *((GRANTED, "l", *reader) for reader in readers)]
+    assert locks.events() == [(CHANGED, "l", A, request), *((NEW_HOLD, "l", *reader) for reader in readers)]
     held = locks.machine.locks.hold(A, request)
     assert held is not None
     assert (held.granted, held.granted_at) == (since, 1000), "a downgrade keeps the time of the grant"
@@ -601,7 +601,7 @@ def test_ending_a_session_removes_its_requests_and_serves_its_locks_in_name_orde
     gone = {(GONE, "c", A, held["c"]), (GONE, "a", A, held["a"]), (GONE, "b", A, in_the_way), (GONE, "a", A, gone_too)}
     events = locks.events()
     assert set(events[:4]) == gone
-    assert events[4:] == [(GRANTED, name, C, granted[name]) for name in ("a", "b", "c")]
+    assert events[4:] == [(NEW_HOLD, name, C, granted[name]) for name in ("a", "b", "c")]
     assert locks.held_by("b") == [(B, shared), (C, granted["b"])]
     assert {hold.granted for name in "ac" for hold in locks.machine.locks.holders(name)} == {locks.index}
     assert A not in locks.machine.sessions

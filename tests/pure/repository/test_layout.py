@@ -353,3 +353,10 @@ def test_only_the_platform_layer_and_the_transports_check_the_system() -> None:
         name for name, path in SOURCES.items() if re.search(r"\b(sys\.platform|os\.name)\b", path.read_text("utf-8"))
     ]
     assert [name for name in found if not name.startswith(("coord._platform.", "coord.transports."))] == []
+
+
+def test_handles_reach_the_requests_the_session_and_the_failure_through_local_state() -> None:
+    """Unlike `Loop.engine`, the type of `Loop.local` shows that a handle needs nothing else."""
+    handles = [path for name, path in SOURCES.items() if within(name, "coord._features") or within(name, "coord.aio")]
+    uses = re.compile(r"\.engine\.(requests|own|lease|failure)\b")
+    assert handles and [path.name for path in handles if uses.search(path.read_text(encoding="utf-8"))] == []

@@ -35,7 +35,7 @@ class Incumbent(NamedTuple):
 
 def answer_transfers(caller: Caller, loop: Loop, incumbent: Incumbent) -> Callable[[], None]:
     """Answer the requests for this term, until the returned function is called."""
-    if loop.engine.failure is not None:
+    if loop.local.failure is not None:
         return lambda: None
     responders = _RESPONDERS.get(caller)
     if loop not in responders:
@@ -71,7 +71,7 @@ class _Responder:
         self._loop.post(self._check)
 
     def _check(self) -> None:
-        if not self.incumbents or self._loop.engine.failure is not None:
+        if not self.incumbents or self._loop.local.failure is not None:
             return
         self.requests.stay_subscribed()
         for key, record in self.requests.items():

@@ -179,7 +179,7 @@ class Planner(Owner):
             self._source = prefix, self._caller.view.follow(prefix, self._source_changed, self._source_failed)
 
     def _source_failed(self, error: CoordError) -> None:
-        if self._loop.engine.failure is None and self.campaign.is_wanted:
+        if self._loop.local.failure is None and self.campaign.is_wanted:
             _log.error(
                 "Shard set %r cannot read its items, and will retry in %g s: %s", self._shards, RELOAD_SECONDS, error
             )
@@ -207,7 +207,7 @@ class Planner(Owner):
             locks = map(view.lock, view.lock_names(shard_locks_prefix(self._shards)))
             free = not any(lock.holders or lock.delays_left(False) for lock in locks)
         except CoordError as error:
-            if loop.engine.failure is None and self.campaign.is_wanted:
+            if loop.local.failure is None and self.campaign.is_wanted:
                 _log.warning("Shard set %r cannot check its locks before assigning items: %s", self._shards, error)
         finally:
             loop.later(0.0 if free else _POLL_SECONDS, partial(self._checked, term if free else None))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from coord._consensus.machine.lock_table import GONE, GRANTED
+from coord._consensus.machine.lock_table import GONE, NEW_HOLD
 from coord._consensus.machine.state_machine import Machine
 from coord._consensus.raft.batch import COMMANDS, Batch
 from real.campaigns.locks.record import RequestId
@@ -53,7 +53,7 @@ def replay(batches: Iterable[Batch], name: str) -> Truth:
                 request = (event.session, event.request)
                 if event.name != name:
                     continue
-                if event.kind == GRANTED:
+                if event.kind == NEW_HOLD:
                     hold = machine.locks.hold(*request)
                     # The hold would be None if one entry both granted and ended it, which would make the grant useless.
                     assert hold is not None, f"entry {index} grants {request}, and also ends that hold"

@@ -46,7 +46,7 @@ _REPLACES = {
     "data_dir": ("endpoints",),
 }
 
-_CHOSEN: CallerVar[tuple[Settings, Keys | None] | None] = CallerVar(lambda: None, per_run=False)
+_CHOSEN: CallerVar[tuple[Settings, Keys | None] | None] = CallerVar(lambda: None, per_lifetime=False)
 
 
 def from_env(

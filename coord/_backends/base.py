@@ -16,17 +16,17 @@ from coord._features.locks import closing
 from coord._features.usage import election_mistakes as mistakes
 from coord._platform import forks
 from coord._process import shutdown, stop_limits
-from coord._process.coordinators.lifecycle import Runs
+from coord._process.coordinators.lifecycle import Lifetimes
 
 
-class BaseBackend(Runs):
+class BaseBackend(Lifetimes):
     """Connects a backend's runs to the coordinator's lifecycle, and implements `shutdown.Stoppable`."""
 
     stop_seconds = stop_limits.CLOSE_SECONDS
 
     def __init__(self, caller: Caller) -> None:
         self._caller = caller
-        caller.lifecycle.runs = self
+        caller.lifecycle.backend = self
 
     def start(self, timeout: float) -> None:
         self._caller.lifecycle.start(timeout)

@@ -139,7 +139,7 @@ class ClientBackend(BaseBackend):
         self.needs_metrics = False
         self._caller.lifecycle.make_restartable(lazy=True, attach=True)
 
-    def begin_run(self, timeout: float) -> None:
+    def begin_lifetime(self, timeout: float) -> None:
         loop = self._make_loop()
         loop.noun = "coordinator"
         self._install(loop, self._make_view(loop))
@@ -158,14 +158,14 @@ class ClientBackend(BaseBackend):
             self._caller.started()
         except BaseException:
             if os.getpid() == pid:  # a greenlet continues in a forked child, which has its own run
-                self.end_run(stop_limits.FAILED_START_SECONDS)
+                self.end_lifetime(stop_limits.FAILED_START_SECONDS)
             raise
         self._stop_when_forgotten(loop)
 
     def _stop_when_forgotten(self, loop: Loop) -> None:
         weakref.finalize(self._caller, _stop_forgotten, weakref.ref(loop)).atexit = False
 
-    def end_run(self, timeout: float | None) -> None:
+    def end_lifetime(self, timeout: float | None) -> None:
         self._work_over, left = True, self.stop_seconds if timeout is None else timeout
         if self._caller.has_started:
             self._work_over, left = finishing.finish_for_stop(self._caller, timeout, self.stop_seconds)
@@ -199,7 +199,7 @@ class ClientBackend(BaseBackend):
         if unexpose is not None:
             unexpose()
 
-    def forget_run(self, forked: bool) -> None:
+    def forget_lifetime(self, forked: bool) -> None:
         self._unexpose = None  # in a forked child, it would stop the parent's server and threads
         self._take_name(process_name(self._stem) if forked else self._caller.name)
 

@@ -144,7 +144,7 @@ class SharedBackend(ClientBackend):
 
     # -- starting and stopping
 
-    def begin_run(self, timeout: float) -> None:
+    def begin_lifetime(self, timeout: float) -> None:
         deadline = clock() + timeout
         if (named := with_name(self.config)) is not self.config:
             self._configure(named)
@@ -157,10 +157,10 @@ class SharedBackend(ClientBackend):
         try:
             self._host.start(timeout)
             self._liveness = LivenessLock(self._data_dir, self._caller.owner.rpartition("~")[2], NEWEST)
-            super().begin_run(max(0.0, deadline - clock()))
+            super().begin_lifetime(max(0.0, deadline - clock()))
         except BaseException as error:
             stops_member = self._host.member is not None
-            self.end_run(stop_limits.FAILED_START_SECONDS)
+            self.end_lifetime(stop_limits.FAILED_START_SECONDS)
             if stops_member:
                 self._wanted.record_failed_start(error)
             raise
@@ -193,7 +193,7 @@ class SharedBackend(ClientBackend):
             if self._liveness is not None and self._work_over:
                 self._liveness.release()
 
-    def forget_run(self, forked: bool) -> None:
+    def forget_lifetime(self, forked: bool) -> None:
         self._host = self._liveness = self._publisher = None
         if forked:
             self.needs_metrics = False  # a child starts lazily

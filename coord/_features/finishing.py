@@ -27,7 +27,7 @@ from coord._records.names import job_of_lock, shown_job
 _log = Log("coord.jobs")
 
 #: The candidates that were closed for the stop, each with its term.
-_CLOSED_CANDIDATES: CallerVar[list[tuple[Candidate, Term | None]]] = CallerVar(list, per_run=True)
+_CLOSED_CANDIDATES: CallerVar[list[tuple[Candidate, Term | None]]] = CallerVar(list, per_lifetime=True)
 
 
 @contextmanager

@@ -15,7 +15,7 @@ _log = Log("coord.host")
 _WARNING_SECONDS = 10.0
 
 #: The callbacks that `coord.aio` is running. The loop thread checks them, because they may block their event loop.
-ASYNC_CALLBACKS: CallerVar[set[RunningCallback]] = CallerVar(set, per_run=False)
+ASYNC_CALLBACKS: CallerVar[set[RunningCallback]] = CallerVar(set, per_lifetime=False)
 
 
 def check_callbacks(loop: Loop, find: weakref.ref[Caller]) -> None:

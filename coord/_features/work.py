@@ -27,7 +27,7 @@ from coord._records.work import Work
 
 Wrapper = TypeVar("Wrapper", bound=Callable[[Work], AbstractContextManager[object]])
 #: The wrappers of background work, outermost first.
-_WRAPPERS: CallerVar[list[Callable[[Work], AbstractContextManager[object]]]] = CallerVar(list, per_run=False)
+_WRAPPERS: CallerVar[list[Callable[[Work], AbstractContextManager[object]]]] = CallerVar(list, per_lifetime=False)
 
 _REMEDY = (
     "Pass a function that takes a coord.Work and returns a synchronous context manager, such as a generator function "

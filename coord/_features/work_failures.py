@@ -153,7 +153,7 @@ class _Writer:
             return True
 
 
-_WRITER: CallerVar[_Writer] = CallerVar(_Writer, per_run=True)
+_WRITER: CallerVar[_Writer] = CallerVar(_Writer, per_lifetime=True)
 
 
 def _write(caller: Caller, loop: Loop, work: Work, failure: WorkFailure, deadline: float, *, is_new: bool) -> None:

@@ -42,7 +42,7 @@ _UPDATES = "updates"
 _QUEUED_SECONDS = 0.05
 
 #: The callbacks of each async handle that wraps a coordinator.
-_CALLBACKS: CallerVar[WeakOrderedSet[Callbacks]] = CallerVar(WeakOrderedSet, per_run=False)
+_CALLBACKS: CallerVar[WeakOrderedSet[Callbacks]] = CallerVar(WeakOrderedSet, per_lifetime=False)
 
 
 def bind_handles(caller: Caller) -> None:

@@ -69,7 +69,7 @@ def _redirected(handle: Coordinator, address: str, serve: bool) -> Iterator[None
     caller.lifecycle = Lifecycle(caller)
     client = ClientBackend(handle, (address,), name=name[:CLIENT_NAME_BYTES_MAX].replace("~", "-"))
     caller.lifecycle.make_restartable(lazy=True, attach=True)
-    caller.reset_run(forked=False)
+    caller.reset_lifetime(forked=False)
     set_backend(handle, client)
     test_kit = caller.serving.test_kit
     caller.serving.test_kit = KitMode.IN_MEMORY if serve else KitMode.IN_MEMORY_WITHOUT_SERVING
@@ -79,7 +79,7 @@ def _redirected(handle: Coordinator, address: str, serve: bool) -> Iterator[None
         yield
     finally:
         client.stop()
-        caller.reset_run(forked=False)
+        caller.reset_lifetime(forked=False)
         caller.rename(name, owner)
         caller.lifecycle = lifecycle
         caller.serving.test_kit = test_kit

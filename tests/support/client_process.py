@@ -226,8 +226,8 @@ class _Backend(ClientBackend):
         self._process = process
         super().__init__(process.client, addresses, name=process.client.name)
 
-    def begin_run(self, timeout):
-        super().begin_run(timeout)
+    def begin_lifetime(self, timeout):
+        super().begin_lifetime(timeout)
         shutdown.unregister(self)  # at exit, a stop would wait for virtual time that no longer advances
 
     def _stop_when_forgotten(self, loop):

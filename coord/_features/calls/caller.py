@@ -136,7 +136,7 @@ class Caller:
         if keep:
             self._kept.add(registration)
 
-    def reset_run(self, forked: bool) -> None:
+    def reset_lifetime(self, forked: bool) -> None:
         """Reset to the unstarted state after a stop or fork, and carry the registrations over to the next run."""
         registrations = self._registrations.all()
         self._reset()
@@ -159,7 +159,7 @@ class Caller:
         self.serving.reset()
         self.jobs = Jobs()
         #: The values of each `CallerVar` that is per run.
-        self._run_values: dict[object, Any] = {}
+        self._lifetime_values: dict[object, Any] = {}
 
     def when_started(self, act: Callable[[Loop], None], activity: str = "", *, served: bool = False) -> None:
         """Call `act` with the background loop as soon as the coordinator is running. Does not block.
@@ -491,21 +491,22 @@ class CallerVar(Generic[T]):
     Access takes no lock, so it is safe in fork hooks and signal handlers.
     """
 
-    def __init__(self, create: Callable[[], T], *, per_run: bool) -> None:
+    def __init__(self, create: Callable[[], T], *, per_lifetime: bool) -> None:
         """Declare a variable.
 
         create: returns the initial value, and must have no side effects. Threads that race for the first use may each
             call it, and then all get the same value.
-        per_run: discard the value at a restart and in a forked child, before any `Registration` is carried over.
+        per_lifetime: discard the value at a restart and in a forked child, before any `Registration` is carried over.
         """
-        self._create, self._per_run = create, per_run
+        self._create = create
+        self._per_lifetime = per_lifetime
 
     def get(self, caller: Caller) -> T:
-        values: dict[object, T] = caller._run_values if self._per_run else caller._lasting_values
+        values: dict[object, T] = caller._lifetime_values if self._per_lifetime else caller._lasting_values
         return values[self] if self in values else values.setdefault(self, self._create())
 
     def set(self, caller: Caller, value: T) -> None:
-        (caller._run_values if self._per_run else caller._lasting_values)[self] = value
+        (caller._lifetime_values if self._per_lifetime else caller._lasting_values)[self] = value
 
 
 @dataclass(slots=True, eq=False, repr=False)

@@ -11,7 +11,7 @@ from coord._platform.logs import Log
 _log = Log("coord.jobs")
 
 #: The `next_moment` and the election of the latest transfer away from this coordinator.
-_LATEST: CallerVar[deque[tuple[int, str]]] = CallerVar(lambda: deque(maxlen=1), per_run=True)
+_LATEST: CallerVar[deque[tuple[int, str]]] = CallerVar(lambda: deque(maxlen=1), per_lifetime=True)
 
 
 def record_transfer(caller: Caller, election: str) -> None:

@@ -198,7 +198,7 @@ class Retry(Generic[C]):
 
 
 #: The latest retry of each coordinator, and the error that started it.
-_LATEST: CallerVar[tuple[Retry[Any], CoordError] | None] = CallerVar(lambda: None, per_run=False)
+_LATEST: CallerVar[tuple[Retry[Any], CoordError] | None] = CallerVar(lambda: None, per_lifetime=False)
 
 
 def check_known_outage(caller: Caller) -> None:

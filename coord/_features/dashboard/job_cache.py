@@ -101,4 +101,4 @@ class JobCache:
             ended.set()
 
 
-JOB_CACHE: CallerVar[JobCache] = CallerVar(JobCache, per_run=True)
+JOB_CACHE: CallerVar[JobCache] = CallerVar(JobCache, per_lifetime=True)

@@ -51,7 +51,7 @@ _RESTART_SECONDS = 1.0
 #: The candidates that are campaigning or leading, by election name. An empty list means that this process volunteered
 #: and then resigned, so that `leader_only` must not campaign either. Such entries have no limit, because forgetting one
 #: would silently undo a resignation.
-ELECTIONS: CallerVar[dict[str, list[Candidate]]] = CallerVar(dict, per_run=True)
+ELECTIONS: CallerVar[dict[str, list[Candidate]]] = CallerVar(dict, per_lifetime=True)
 #: Guards the changes of `ELECTIONS`.
 _registering = forks.ForkGuard()
 

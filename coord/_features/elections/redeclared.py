@@ -24,7 +24,7 @@ class _Blocks:
     finished: _Declared = field(default_factory=dict)
 
 
-_BLOCKS: CallerVar[_Blocks] = CallerVar(_Blocks, per_run=False)
+_BLOCKS: CallerVar[_Blocks] = CallerVar(_Blocks, per_lifetime=False)
 
 
 @contextmanager

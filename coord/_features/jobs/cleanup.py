@@ -37,7 +37,7 @@ _BATCH = 50
 _NAMES_MAX = 10_000
 
 #: The jobs whose next run in this process need not search for records that have expired by the machine's clock.
-_SWEPT: CallerVar[set[str]] = CallerVar(set, per_run=True)
+_SWEPT: CallerVar[set[str]] = CallerVar(set, per_lifetime=True)
 
 
 class _JobEntries(NamedTuple):

@@ -23,10 +23,10 @@ from coord._records.timetable import Timetable
 from coord.errors import CoordError
 
 #: A view of the keys of `definition.DECLARED`. That module imports this one.
-SCHEDULE_NAMES: CallerVar[Container[str]] = CallerVar(tuple, per_run=False)
+SCHEDULE_NAMES: CallerVar[Container[str]] = CallerVar(tuple, per_lifetime=False)
 #: Replaces the timer's part in `Job.trigger` inside `coord.testing.in_memory`.
 RUN_TRIGGERED: CallerVar[Callable[[Caller, str, datetime | None, bool, float], JobRun] | None]
-RUN_TRIGGERED = CallerVar(lambda: None, per_run=False)
+RUN_TRIGGERED = CallerVar(lambda: None, per_lifetime=False)
 
 
 class JobControls:

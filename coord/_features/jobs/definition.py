@@ -41,7 +41,7 @@ T = TypeVar("T", bound="rules.StoredTimetable | None")
 
 
 #: The declared schedules by name.
-DECLARED: CallerVar[dict[str, Schedule]] = CallerVar(dict, per_run=False)
+DECLARED: CallerVar[dict[str, Schedule]] = CallerVar(dict, per_lifetime=False)
 
 
 class Schedule:

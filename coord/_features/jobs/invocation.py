@@ -478,7 +478,7 @@ class JobInvocation:
 
 #: The jobs that the application has defined, so that their metrics exist before their first run. The values are
 #: their `lock_per_key`.
-JOB_NAMES: CallerVar[dict[str, bool]] = CallerVar(dict, per_run=False)
+JOB_NAMES: CallerVar[dict[str, bool]] = CallerVar(dict, per_lifetime=False)
 
 
 def declare(caller: Caller, name: str, lock_per_key: bool) -> None:

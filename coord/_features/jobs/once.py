@@ -85,7 +85,7 @@ _SKIP_REASONS = {
     PAUSED: "it is paused",
 }
 #: The logged skips, by function and outcome. Job names would make this grow without limit.
-_LOGGED_SKIPS: CallerVar[WarnOnce] = CallerVar(WarnOnce, per_run=True)
+_LOGGED_SKIPS: CallerVar[WarnOnce] = CallerVar(WarnOnce, per_lifetime=True)
 
 
 class _Omitted(str):

@@ -39,7 +39,7 @@ NewLocks = Callable[[int], list[Lock]]
 #: The longest pause between two attempts to resume a run or to record its result.
 _PAUSE_SECONDS = 1.0
 #: The records of this process's latest attempts that will not be resumed, so that its other calls need not wait.
-_FORFEITED: CallerVar[deque[RunRecord]] = CallerVar(lambda: deque(maxlen=100), per_run=True)
+_FORFEITED: CallerVar[deque[RunRecord]] = CallerVar(lambda: deque(maxlen=100), per_lifetime=True)
 
 
 class RunState(Enum):

@@ -72,7 +72,7 @@ _STARTS_MAX = 4
 
 
 #: None until a schedule is declared and the coordinator has started.
-TIMER: CallerVar[Timer | None] = CallerVar(lambda: None, per_run=True)
+TIMER: CallerVar[Timer | None] = CallerVar(lambda: None, per_lifetime=True)
 
 
 def refresh(caller: Caller, name: str | None, loop: Loop) -> None:

@@ -66,7 +66,7 @@ DELAY_SECONDS_MAX = 60.0
 _NESTED_CHECK_SECONDS = 0.25
 
 #: A plugin's function that receives the metric label of an application's lock, in the thread or task that releases it.
-BEFORE_RELEASE: CallerVar[Callable[[str], None] | None] = CallerVar(lambda: None, per_run=False)
+BEFORE_RELEASE: CallerVar[Callable[[str], None] | None] = CallerVar(lambda: None, per_lifetime=False)
 
 
 # ---------------------------------------------------------------------------------------------------------------------

@@ -36,9 +36,9 @@ _GATE_TTL = 24 * 3600 * 1_000_000_000
 _RENEWAL_SECONDS = 3600.0
 
 #: The numbers for the seats at double barriers.
-_SEATS: CallerVar[Iterator[int]] = CallerVar(lambda: itertools.count(1), per_run=True)
+_SEATS: CallerVar[Iterator[int]] = CallerVar(lambda: itertools.count(1), per_lifetime=True)
 #: The double barriers that wait for their shared renewal timer; None while that timer is not set.
-_RENEWING: CallerVar[WeakSet[DoubleBarrier] | None] = CallerVar(lambda: None, per_run=True)
+_RENEWING: CallerVar[WeakSet[DoubleBarrier] | None] = CallerVar(lambda: None, per_lifetime=True)
 
 
 class Barrier:

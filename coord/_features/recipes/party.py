@@ -127,7 +127,7 @@ class _PartyMembership(Reconciler):
 
 
 #: The memberships in parties, by key.
-_MEMBERSHIPS: CallerVar[dict[str, _PartyMembership]] = CallerVar(dict, per_run=True)
+_MEMBERSHIPS: CallerVar[dict[str, _PartyMembership]] = CallerVar(dict, per_lifetime=True)
 
 
 class Party:

@@ -147,7 +147,7 @@ class TransactionLedger:
             answered(None)
 
 
-LEDGERS: CallerVar[dict[Loop, TransactionLedger]] = CallerVar(dict, per_run=True)
+LEDGERS: CallerVar[dict[Loop, TransactionLedger]] = CallerVar(dict, per_lifetime=True)
 
 
 def ledger_of(caller: Caller) -> TransactionLedger:

@@ -41,7 +41,7 @@ class _Mistakes:
     next_query_at: float = -math.inf
 
 
-_MISTAKES: CallerVar[_Mistakes] = CallerVar(_Mistakes, per_run=False)
+_MISTAKES: CallerVar[_Mistakes] = CallerVar(_Mistakes, per_lifetime=False)
 
 
 def warn_about_other_handle(caller: Caller, election: str, use: str) -> None:

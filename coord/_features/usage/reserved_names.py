@@ -19,7 +19,7 @@ _USES = {
     "election": (parse_election, NameKind.ELECTION, Log("coord.locks")),
 }
 #: By use and kind, because an application can compute any number of names.
-_WARNED: CallerVar[WarnOnce] = CallerVar(WarnOnce, per_run=False)
+_WARNED: CallerVar[WarnOnce] = CallerVar(WarnOnce, per_lifetime=False)
 
 
 def warn_if_reserved(caller: Caller, use: Literal["lock", "job", "election"], name: str) -> None:

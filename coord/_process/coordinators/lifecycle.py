@@ -17,7 +17,7 @@ call `reopen`. A `Node` or `Client` is never `WAITING`, and cannot start again o
 fails after creating the loop leaves it `STOPPED`.
 
 A fork changes nothing in the parent. In the child, `Lifecycle.continue_in_child` chooses the state, and
-`Caller.reset_run` carries watches and background work over to the next run.
+`Caller.reset_lifetime` carries watches and background work over to the next run.
 """
 
 from __future__ import annotations
@@ -78,16 +78,16 @@ _ON_STOP = {
 _ON_FORK = {State.STARTING: State.WAITING, State.ABORTING: State.STOPPED, State.RUNNING: State.WAITING}
 
 
-class Runs(Protocol):
+class Lifetimes(Protocol):
     """The part of a backend that starts and stops each run of a coordinator."""
 
-    def begin_run(self, timeout: float) -> None:
+    def begin_lifetime(self, timeout: float) -> None:
         """Start a run, and call `Caller.started`. If startup fails, leave nothing running."""
 
-    def end_run(self, timeout: float | None) -> None:
+    def end_lifetime(self, timeout: float | None) -> None:
         """Stop the current run, if there is one. Idempotent."""
 
-    def forget_run(self, forked: bool) -> None:
+    def forget_lifetime(self, forked: bool) -> None:
         """Drop the state of the previous run, and take a new identity. Only a restartable coordinator needs this."""
         return None
 
@@ -105,7 +105,7 @@ class _Caller(forks.ForkAware, Protocol):
     serving: Serving
 
     def running_loop(self) -> Loop: ...
-    def reset_run(self, forked: bool) -> None: ...
+    def reset_lifetime(self, forked: bool) -> None: ...
     def loses_state_at_stop(self) -> bool: ...
     def activities(self, *, served: bool) -> list[str]: ...
 
@@ -114,7 +114,7 @@ class Lifecycle:
     """The state of one coordinator. `stop` takes no lock, because a signal handler may call it during a start."""
 
     #: Set by the backend.
-    runs: Runs
+    backend: Lifetimes
 
     def __init__(self, caller: _Caller) -> None:
         self._caller = caller
@@ -206,7 +206,7 @@ class Lifecycle:
             return
         uwsgi.check_threads()
         serving.request()
-        self._between_runs(timeout, self._begin_unless_running)
+        self._between_lifetimes(timeout, self._begin_unless_running)
         self._caller.running_loop().check()
 
     def _begin_unless_running(self, timeout: float) -> None:
@@ -216,10 +216,10 @@ class Lifecycle:
 
     def attempt_start(self) -> None:
         """Make one attempt on this thread, for `StartThreads`."""
-        self._between_runs(self._timeout, partial(self._begin, State.WAITING))
+        self._between_lifetimes(self._timeout, partial(self._begin, State.WAITING))
 
     def has_logged(self, error: Exception) -> bool:
-        return self.runs.has_logged(error)
+        return self.backend.has_logged(error)
 
     def retries_start_within(self, seconds: float) -> bool:
         """Return whether a call with this timeout would have to start the coordinator, and would retry in an outage."""
@@ -249,12 +249,12 @@ class Lifecycle:
         try:
             self._threads.outlast_outage(is_wanted, self._timeout)
         except (ClosedError, Unavailable):
-            if not self._is_stopped_before_run:
+            if not self._is_stopped_before_start:
                 raise
-        return is_wanted() and not self._is_stopped_before_run
+        return is_wanted() and not self._is_stopped_before_start
 
     @property
-    def _is_stopped_before_run(self) -> bool:
+    def _is_stopped_before_start(self) -> bool:
         # A start that fails late also ends in STOPPED, but keeps its loop.
         return self.state is State.ABORTING or (self.is_stopped and self._caller.loop is None)
 
@@ -270,15 +270,17 @@ class Lifecycle:
         if not self.is_restartable:
             return
         if self.is_stopped:
-            self._between_runs(self._timeout + CLOSE_SECONDS + GRACE_SECONDS, lambda seconds: self._reset_if_stopped())
+            self._between_lifetimes(
+                self._timeout + CLOSE_SECONDS + GRACE_SECONDS, lambda seconds: self._reset_if_stopped()
+            )
         self._move({State.NEW: State.WAITING})
 
     def _reset_if_stopped(self) -> None:
         if self.state is State.STOPPED:
             self.state = State.NEW
-            self._reset_run(forked=False)
+            self._reset_lifetime(forked=False)
 
-    def _between_runs(self, timeout: float, act: Callable[[float], None]) -> None:
+    def _between_lifetimes(self, timeout: float, act: Callable[[float], None]) -> None:
         """Wait for any start or stop in progress, then call `act` with the rest of `timeout`. Excludes other starts."""
         deadline = clock() + timeout
 
@@ -299,9 +301,9 @@ class Lifecycle:
                 if self._move({origin: State.STARTING}) is not State.STARTING:
                     return
                 if origin is State.STOPPED:
-                    self._reset_run(forked=False)
+                    self._reset_lifetime(forked=False)
                 startups.check()
-                self.runs.begin_run(timeout)
+                self.backend.begin_lifetime(timeout)
             except BaseException:
                 # The state may belong to a later start of a Node, or to a forked child in which a greenlet continues.
                 if self._startup is startup:
@@ -323,10 +325,10 @@ class Lifecycle:
         if self.is_stopped and self.is_restartable:
             self.stop(CLOSE_SECONDS)
 
-    def _reset_run(self, forked: bool) -> None:
+    def _reset_lifetime(self, forked: bool) -> None:
         self._inherited = False  # so that carrying a registration over does not count as a use
-        self.runs.forget_run(forked)
-        self._caller.reset_run(forked)
+        self.backend.forget_lifetime(forked)
+        self._caller.reset_lifetime(forked)
 
     # -- stopping
 
@@ -344,9 +346,9 @@ class Lifecycle:
                 assert self._startup is not None
                 self._startup.abort(timeout)
                 return
-            self.runs.end_run(timeout)
+            self.backend.end_lifetime(timeout)
             if self.is_restartable and caller.loop is None:
-                caller.reset_run(forked=False)  # ends the watches that were waiting for the start
+                caller.reset_lifetime(forked=False)  # ends the watches that were waiting for the start
         finally:
             self._stops.pop()
             self._stop_ended.ring()
@@ -362,7 +364,7 @@ class Lifecycle:
             self.state = State.FORKED
             return
         inherited = was_running or self._inherited
-        self._reset_run(forked=True)
+        self._reset_lifetime(forked=True)
         self._move(_ON_FORK)
         self._inherited = inherited
         caller.serving.has_only_inherited = inherited

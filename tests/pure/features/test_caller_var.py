@@ -10,18 +10,22 @@ def new_caller():
     return Caller("a", "group", Options(), None)
 
 
-@pytest.mark.parametrize("per_run", [False, True])
-def test_each_coordinator_and_variable_has_its_own_value(per_run):
+@pytest.mark.parametrize("per_lifetime", [False, True])
+def test_each_coordinator_and_variable_has_its_own_value(per_lifetime):
     one, other = new_caller(), new_caller()
-    variable = CallerVar(list, per_run=per_run)
+    variable = CallerVar(list, per_lifetime=per_lifetime)
     variable.get(one).append(1)
-    assert (variable.get(one), variable.get(other), CallerVar(list, per_run=per_run).get(one)) == ([1], [], [])
+    assert (variable.get(one), variable.get(other), CallerVar(list, per_lifetime=per_lifetime).get(one)) == (
+        [1],
+        [],
+        [],
+    )
 
 
 @pytest.mark.parametrize("forked", [False, True])
-def test_only_per_run_values_are_discarded_before_registrations_carry_over(forked):
+def test_only_per_lifetime_values_are_discarded_before_registrations_carry_over(forked):
     caller, seen = new_caller(), []
-    variables = CallerVar(int, per_run=True), CallerVar(int, per_run=False)
+    variables = CallerVar(int, per_lifetime=True), CallerVar(int, per_lifetime=False)
 
     class Registration:
         def _carry_over(self, forked):
@@ -30,7 +34,7 @@ def test_only_per_run_values_are_discarded_before_registrations_carry_over(forke
     caller.register(Registration(), keep=True)
     for variable in variables:
         variable.set(caller, 7)
-    caller.reset_run(forked)
+    caller.reset_lifetime(forked)
     assert seen == [0, 7]
 
 
@@ -41,5 +45,5 @@ def test_a_first_use_that_loses_a_race_gets_the_value_of_the_winner():
         variable.set(caller, winner)
         return []
 
-    variable = CallerVar(create, per_run=True)
+    variable = CallerVar(create, per_lifetime=True)
     assert variable.get(caller) is winner

@@ -174,7 +174,7 @@ def test_a_worker_that_stops_its_new_member_records_why(path, monkeypatch):
     # On a slow disk, the member would otherwise still have the directory's lock, and nothing would be recorded.
     monkeypatch.setattr("coord._process.stop_limits.FAILED_START_SECONDS", MAX_WAIT)
     monkeypatch.setattr(disk, "_CLOSE_SECONDS", MAX_WAIT)
-    monkeypatch.setattr(ClientBackend, "begin_run", Mock(side_effect=coord.Unavailable("the cause")))
+    monkeypatch.setattr(ClientBackend, "begin_lifetime", Mock(side_effect=coord.Unavailable("the cause")))
     with pytest.raises(coord.Unavailable):
         start(coord.open(data_dir=path, **SETTINGS))
     assert read_start_error(str(path)).error == "the cause"

@@ -114,14 +114,14 @@ OTHER_TIMEOUTS = {
 @pytest.fixture
 def finish(monkeypatch):
     """Every start hangs until this event is set."""
-    begin_run, finish = SharedBackend.begin_run, threading.Event()
+    begin_lifetime, finish = SharedBackend.begin_lifetime, threading.Event()
 
     def hang(backend, timeout):
         if not finish.wait(MAX_WAIT):
             raise AssertionError("a call waited for the start")
-        begin_run(backend, timeout)
+        begin_lifetime(backend, timeout)
 
-    monkeypatch.setattr(SharedBackend, "begin_run", hang)
+    monkeypatch.setattr(SharedBackend, "begin_lifetime", hang)
     monkeypatch.setattr(caller, "RESPONSE_SECONDS", 0.0)
     yield finish
     finish.set()
@@ -191,15 +191,15 @@ def test_a_call_without_a_timeout_parameter_waits_for_the_default_timeout(opened
 
 
 def test_a_start_that_fails_after_the_call_is_logged_and_retried(opened, monkeypatch, caplog):
-    begin_run, fail, timeouts = SharedBackend.begin_run, threading.Event(), []
+    begin_lifetime, fail, timeouts = SharedBackend.begin_lifetime, threading.Event(), []
 
     def fail_once(backend, timeout):
         timeouts.append(timeout)
         if len(timeouts) == 1 and fail.wait(MAX_WAIT):
             raise coord.StorageError("the disk is missing")
-        begin_run(backend, timeout)
+        begin_lifetime(backend, timeout)
 
-    monkeypatch.setattr(SharedBackend, "begin_run", fail_once)
+    monkeypatch.setattr(SharedBackend, "begin_lifetime", fail_once)
     here = opened(**PATIENT)
     assert here.lock("l").acquire(timeout=0.01) is None
     fail.set()

@@ -85,16 +85,16 @@ def loading(monkeypatch):
 def failing(directory, monkeypatch):
     """Return a function that returns a coordinator whose next starts raise the given errors."""
     here = coord.from_env(data_dir=directory, registry=None)
-    runs = here._caller.lifecycle.runs
-    begin_run = runs.begin_run
+    runs = here._caller.lifecycle.backend
+    begin_lifetime = runs.begin_lifetime
     errors = []
 
     def fail_first(timeout):
         if errors:
             raise errors.pop(0)
-        begin_run(timeout)
+        begin_lifetime(timeout)
 
-    monkeypatch.setattr(runs, "begin_run", fail_first)
+    monkeypatch.setattr(runs, "begin_lifetime", fail_first)
     monkeypatch.setattr(start_threads, "_RETRY_MIN", 0.001)
     yield lambda *added: errors.extend(added) or here
     here.stop()
@@ -113,7 +113,7 @@ def stuck(request, directory, monkeypatch, caplog, loading):
         def fail(timeout):
             raise coord.Unavailable("the store is away")
 
-        monkeypatch.setattr(here._caller.lifecycle.runs, "begin_run", fail)
+        monkeypatch.setattr(here._caller.lifecycle.backend, "begin_lifetime", fail)
         yield here, partial(until, lambda: "the store is away" in caplog.text)
     here.stop()
 

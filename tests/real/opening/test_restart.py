@@ -196,15 +196,15 @@ def test_start_waits_for_a_stop_in_progress(opened: Opener) -> None:
 
 
 def test_a_stop_at_the_beginning_of_a_restart_is_not_lost(opened: Opener, monkeypatch: pytest.MonkeyPatch) -> None:
-    here, forget_run = opened(), SharedBackend.forget_run
+    here, forget_lifetime = opened(), SharedBackend.forget_lifetime
     here.stop()
 
     def interrupted(backend: SharedBackend, forked: bool) -> None:
         here.stop()  # as from a signal handler or another thread
-        forget_run(backend, forked)
+        forget_lifetime(backend, forked)
 
     with monkeypatch.context() as patch:
-        patch.setattr(SharedBackend, "forget_run", interrupted)
+        patch.setattr(SharedBackend, "forget_lifetime", interrupted)
         with pytest.raises(coord.ClosedError):
             here.start()
     with pytest.raises(coord.ClosedError):
@@ -215,15 +215,15 @@ def test_a_stop_at_the_beginning_of_a_restart_is_not_lost(opened: Opener, monkey
 def test_a_first_use_waits_for_another_start_only_until_its_timeout(
     opened: Opener, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    here, begin_run = opened(lazy=True), SharedBackend.begin_run
+    here, begin_lifetime = opened(lazy=True), SharedBackend.begin_lifetime
     starting, finish = threading.Event(), threading.Event()
 
     def slow(backend: SharedBackend, timeout: float) -> None:
         starting.set()
         finish.wait(MAX_WAIT)
-        begin_run(backend, timeout)
+        begin_lifetime(backend, timeout)
 
-    monkeypatch.setattr(SharedBackend, "begin_run", slow)
+    monkeypatch.setattr(SharedBackend, "begin_lifetime", slow)
     here.default_timeout = 0.01
     with ThreadPoolExecutor(1) as threads:
         started = threads.submit(here.start, 2 * MAX_WAIT)
@@ -248,7 +248,7 @@ def test_the_wait_for_another_start_counts_toward_the_timeout(
 
     here, thread = opened(lazy=True, timeout=30.0), threading.local()
     monkeypatch.setattr(lifecycle, "clock", clock)
-    monkeypatch.setattr(SharedBackend, "begin_run", fail)
+    monkeypatch.setattr(SharedBackend, "begin_lifetime", fail)
     with pytest.raises(coord.Unavailable, match="10 s were left"):
         call(here)
 

@@ -86,14 +86,14 @@ def test_a_background_start_logs_each_mistake_once_as_an_error(opened, monkeypat
         coord.IdentityError("foreign"),
         ImportError("driver"),
     ]
-    begin_run = SharedBackend.begin_run
+    begin_lifetime = SharedBackend.begin_lifetime
 
     def fail_first(backend, timeout):
         if errors:
             raise errors.pop(0)
-        begin_run(backend, timeout)
+        begin_lifetime(backend, timeout)
 
-    monkeypatch.setattr(SharedBackend, "begin_run", fail_first)
+    monkeypatch.setattr(SharedBackend, "begin_lifetime", fail_first)
     monkeypatch.setattr(start_threads, "_RETRY_MIN", 0.001)
     caller = opened(lazy=True)._caller
     caller.lifecycle.connect_soon()

@@ -28,8 +28,8 @@ class Outage:
         self.arguments = {"callback": lambda event: self.events.put(event.key), "on_end": self.ends.put}
         if step == "subscription":
             here.start()
-        owner = type(here._caller.view) if step == "subscription" else here._caller.lifecycle.runs
-        name = "watch" if step == "subscription" else "begin_run"
+        owner = type(here._caller.view) if step == "subscription" else here._caller.lifecycle.backend
+        name = "watch" if step == "subscription" else "begin_lifetime"
         original = getattr(owner, name)
 
         def attempt(*arguments):

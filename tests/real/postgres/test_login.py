@@ -285,7 +285,7 @@ def test_a_retried_start_logs_only_causes_that_the_backend_has_not_logged(accoun
             here.start(timeout=0.3)
         return "too many connections" in str(raised.value) and "too many connections" in caplog.text and raised.value
 
-    def begin_run(timeout):
+    def begin_lifetime(timeout):
         raise errors.pop(0) if errors else coord.Unavailable("another cause")
 
     account.admin(f"ALTER ROLE {account.name} CONNECTION LIMIT 0")
@@ -293,7 +293,7 @@ def test_a_retried_start_logs_only_causes_that_the_backend_has_not_logged(accoun
     errors = [until(fail_to_start, "the backend's warning")]
     lifecycle = here._caller.lifecycle
     monkeypatch.setattr(start_threads, "_RETRY_MIN", 0.01)
-    monkeypatch.setattr(lifecycle.runs, "begin_run", begin_run)
+    monkeypatch.setattr(lifecycle.backend, "begin_lifetime", begin_lifetime)
     with ThreadPoolExecutor() as pool, ExitStack() as stack:
         stack.callback(here.stop)
         pool.submit(getattr(lifecycle, retry))

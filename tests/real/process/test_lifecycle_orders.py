@@ -66,14 +66,14 @@ class FakeBackend(ClientBackend):
     def during_start(self):
         pass
 
-    def begin_run(self, timeout):
+    def begin_lifetime(self, timeout):
         assert self._caller.loop is None, "two runs overlap"
         self.during_start()
         startups.check()
         self._caller.loop = FakeLoop()
         self._caller.started()
 
-    def end_run(self, timeout):
+    def end_lifetime(self, timeout):
         if self._caller.loop is not None:
             self._caller.loop.error = coord.ClosedError("stopped")
 

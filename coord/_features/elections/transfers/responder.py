@@ -114,4 +114,4 @@ class _Responder:
 
 
 #: By loop, because a term of the previous run may end after a restart.
-_RESPONDERS: CallerVar[dict[Loop, _Responder]] = CallerVar(dict, per_run=True)
+_RESPONDERS: CallerVar[dict[Loop, _Responder]] = CallerVar(dict, per_lifetime=True)

@@ -32,7 +32,7 @@ Function = TypeVar("Function", bound=Callable[[Shard], object])
 
 
 #: The handles that have a function, by name.
-_HANDLES: CallerVar[dict[str, Shards]] = CallerVar(dict, per_run=False)
+_HANDLES: CallerVar[dict[str, Shards]] = CallerVar(dict, per_lifetime=False)
 
 
 class Shards:

@@ -32,7 +32,7 @@ _UNANSWERED_MAX, _BATCH_SECONDS = 16, 0.05
 
 
 #: The workers that have not finished closing.
-WORKERS: CallerVar[list[Worker]] = CallerVar(list, per_run=True)
+WORKERS: CallerVar[list[Worker]] = CallerVar(list, per_lifetime=True)
 
 
 class Worker(Reconciler):

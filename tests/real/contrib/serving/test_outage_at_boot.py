@@ -23,9 +23,9 @@ import coord, coord.aio, coord.contrib.asgi
 here = coord.from_env(registry=None)
 if "SHORT_ATTEMPTS" in os.environ:
     lifecycle = here._caller.lifecycle
-    begin_run = lifecycle.runs.begin_run
+    begin_lifetime = lifecycle.backend.begin_lifetime
     # A busy machine may need the whole timeout once the member listens.
-    lifecycle.runs.begin_run = lambda timeout: begin_run(timeout if os.path.exists("member") else 1.0)
+    lifecycle.backend.begin_lifetime = lambda timeout: begin_lifetime(timeout if os.path.exists("member") else 1.0)
 """
 WSGI = """
 with here.lock("migrate"):

@@ -118,19 +118,19 @@ def test_the_work_runs_inside_the_applications_lifespan_each_time(directory, mak
 def test_a_second_lifespan_serves_after_the_first_ended_during_the_start(here, monkeypatch):
     """A short test with a TestClient can end its lifespan before the coordinator has started."""
     starter, backend, steps = caller_of(here).lifecycle, backend_of(here), []
-    begin_run, forget_run, reopen = backend.begin_run, backend.forget_run, starter.reopen
+    begin_lifetime, forget_lifetime, reopen = backend.begin_lifetime, backend.forget_lifetime, starter.reopen
 
-    def slow_begin_run(timeout):
+    def slow_begin(timeout):
         steps.append("starting")
         until(lambda: "reopening" in steps)
         try:
-            begin_run(timeout)
+            begin_lifetime(timeout)
         finally:
             steps.append("ended")
 
     monkeypatch.setattr("coord._process.stop_limits.ABORT_SECONDS", 0.0)  # the first stop gives up waiting
-    monkeypatch.setattr(backend, "begin_run", slow_begin_run)
-    monkeypatch.setattr(backend, "forget_run", lambda forked: (steps.append("reset"), forget_run(forked)))
+    monkeypatch.setattr(backend, "begin_lifetime", slow_begin)
+    monkeypatch.setattr(backend, "forget_lifetime", lambda forked: (steps.append("reset"), forget_lifetime(forked)))
     ran, lifespan = declare(here), asgi.lifespan(here)
 
     async def main():

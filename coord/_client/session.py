@@ -266,7 +266,7 @@ class OwnSession:
         lease = self.lease
         if self.is_open and not lease.ended and lease.lapsed(self._context.now):
             lease.ended = LAPSED
-            self._report_state(lease, EXPIRED)
+            self._change_state(lease, EXPIRED)
 
     def renew(self, event: str) -> None:
         """Start a new session after the group has ended the current one, and resend the unanswered commands.
@@ -280,7 +280,7 @@ class OwnSession:
         self._requested_at = None
         self._sent.clear()
         self.lease = Lease(self._rng.getrandbits(64) or 1, self._options)
-        self._report_state(lease, EXPIRED)
+        self._change_state(lease, EXPIRED)
         context.requests.session_over(lease)
         if self.leaving:
             closed = ClosedError(
@@ -336,7 +336,7 @@ class OwnSession:
             self._closes_with_locks = context.requests.has_grants
             # End the lease first, because the group may grant our locks to others before its reply arrives.
             self.lease.ended = self.lease.ended or "closed"
-            self._report_state(self.lease, EXPIRED)
+            self._change_state(self.lease, EXPIRED)
         if not self.is_open:
             return False
         if not context.can_send:
@@ -351,7 +351,7 @@ class OwnSession:
         if self.is_open and self._closes_with_locks:
             _log.warning(_UNCONFIRMED_CLOSE, self._context.identity.name, self._options.session_ttl)
         self.lease.ended = self.lease.ended or "stopped"
-        self._report_state(self.lease, EXPIRED)
+        self._change_state(self.lease, EXPIRED)
         self._context.requests.end(error)
 
     # -- watchers of the state
@@ -361,10 +361,10 @@ class OwnSession:
         now = self._context.now
         state = self.lease.state(now)
         if state != self._reported_state or now >= self._stop_timer.due:
-            self._report_state(self.lease, state)
+            self._change_state(self.lease, state)
             self._stop_timer.check(self.lease, self._context.requests.in_use(), now)
 
-    def _report_state(self, lease: Lease, state: str) -> None:
+    def _change_state(self, lease: Lease, state: str) -> None:
         if state != self._reported_state:
             self._log_change(lease, state)
             self._track_interruptions(lease, state)

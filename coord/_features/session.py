@@ -15,7 +15,7 @@ from coord._client import lease as leases
 from coord._client.lease import Lease
 from coord._durations import in_seconds
 from coord._features.calls.caller import Caller, HasCaller, caller_of
-from coord._features.running.reports import report_loss_hook, report_session_id, report_state
+from coord._features.running.recording import record_loss_hook, record_session_id, record_state
 from coord._features.usage import misuse
 from coord._platform.callbacks import check_ignored, check_sync
 from coord._platform.logs import Log
@@ -47,7 +47,7 @@ class Session:
     def id(self) -> int:
         """The session's random 64-bit id. Each new session gets a new id. Never blocks."""
         session = self._lease().session
-        report_session_id(self._caller.running_loop(), session)
+        record_session_id(self._caller.running_loop(), session)
         return session
 
     @property
@@ -58,7 +58,7 @@ class Session:
         """
         loop = self._caller.running_loop()
         state = self._lease().state(loop.clock())
-        report_state(state)
+        record_state(state)
         return state
 
     def remaining(self) -> float:
@@ -68,7 +68,7 @@ class Session:
         """
         lease = self._lease()
         now = self._caller.running_loop().clock()
-        report_state(lease.state(now))
+        record_state(lease.state(now))
         return lease.remaining(now)
 
     def on_change(self, fn: Callable[[str], object]) -> Callable[[str], object]:
@@ -80,7 +80,7 @@ class Session:
         """
         check_sync(fn, "session.on_change")
         misuse.record_registered(fn)
-        report_loss_hook()
+        record_loss_hook()
 
         def watch(loop: Loop) -> None:
             loop.keep_alive = self._caller

@@ -14,7 +14,7 @@ _log = Log("coord.wal")
 _NAMES_MAX = 3
 
 
-def report_missing_files(replica: ReplicaState, check: FileCheck, path: str) -> None:
+def update_missing_files(replica: ReplicaState, check: FileCheck, path: str) -> None:
     """Update `replica.missing_files`, and log when a loss starts or ends. The driver calls this about once a second."""
     if replica.failure is not None:
         return

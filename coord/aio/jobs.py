@@ -325,7 +325,7 @@ def reporting_cancellation(run: JobInvocation) -> Iterator[None]:
         yield
     finally:
         if (current := task()) is not None and Cancellations.of(current).is_stopped_since(before):
-            run.holds.losses.report()
+            run.holds.losses.record_loss()
 
 
 async def _finish(run: JobInvocation, error: BaseException | None) -> None:

@@ -132,7 +132,7 @@ def schedule(
             job = declared.job
             done = await bridge.query(steps.is_done)
             report = job.report(steps) if done else await execute(bridge, job, steps, invoke)
-            return await bridge.call(declared.report_manual_run, at, report)
+            return await bridge.call(declared.record_manual_run, at, report)
 
         async def call(*arguments: Any, **keywords: Any) -> Any:
             return declared.job.result_of_call(function, await run(*arguments, **keywords))

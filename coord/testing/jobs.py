@@ -79,7 +79,7 @@ def run_triggered(caller: Caller, name: str, due: datetime | None, again: bool, 
         raise CoordError(f"Job {shown_job(name)} failed in {store.name}: {failure!r}") from failure
     if result.result().outcome == BUSY:
         raise CoordError(f"Job {shown_job(name)} was not run, because it is already running. Wait for that run.")
-    return schedule.report_manual_run(at, JobRun(run.outcome, run.key))
+    return schedule.record_manual_run(at, JobRun(run.outcome, run.key))
 
 
 def _schedule_of(caller: Caller, name: str) -> Schedule:

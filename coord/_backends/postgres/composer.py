@@ -72,7 +72,7 @@ class Composer:
         self._renewal = session, number
         self._is_renewal_new = True
 
-    def report_silence(self) -> None:
+    def record_silence(self) -> None:
         """Record the unfinished counts in the next row, so that another process can continue them."""
         self._silent += self._applier.silence.unfinished(self._applier.state, self._process.now)
 

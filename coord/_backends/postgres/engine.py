@@ -182,7 +182,7 @@ class PostgresEngine(EngineBase):
 
     def close_session(self) -> bool:
         if not self.own.leaving:
-            self._composer.report_silence()
+            self._composer.record_silence()
         return self.own.close() or self._composer.has_writes
 
     def close(self, timeout: float = 0.0) -> None:

@@ -16,7 +16,7 @@ from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.values import Value, decode_value, encode_value
 from coord._consensus.security.permissions import not_allowed
 from coord._durations import in_seconds
-from coord._features.running.reports import report_loss
+from coord._features.running.recording import record_loss
 from coord._records.names import ELECTION, shown_lock
 from coord.errors import (
     Conflict,
@@ -142,7 +142,7 @@ def outcome(reply: Any, config: ConfigReader) -> tuple[int, int, int]:
         message = f"the write would exceed the limit max_{quota}={reply[fields.QUOTA_LIMIT]}; nothing was changed"
         raise with_kind(ErrorKind.VALUE_TOO_LARGE if quota == "value_bytes" else None, QuotaExceeded(message))
     if status == replies.HOLD_GONE:
-        report_loss()
+        record_loss()
         lost = LeadershipLost if reply[1].startswith(ELECTION) else LockLost
         raise lost(
             f"the transaction requires lock {shown_lock(reply[1])}, which is no longer held; nothing was changed"

@@ -20,7 +20,7 @@ from coord._consensus.machine.records import KeyChange
 from coord._consensus.machine.values import decode_value
 from coord._features.calls.caller import Caller
 from coord._features.config.retrying import Retry, check_known_outage, starts_retries
-from coord._features.locks.iterations import Iteration
+from coord._features.locks.leader_watches import Iteration
 from coord._features.usage import misuse
 from coord._platform import forks
 from coord._platform.callbacks import check_ignored, check_sync

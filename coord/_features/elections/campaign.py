@@ -26,7 +26,7 @@ from coord._features.elections.leadership import SUSPENDED, Leadership, calls_of
 from coord._features.elections.stuck import StuckWork
 from coord._features.elections.term import Cause, Event, State, Term, wait_until
 from coord._features.locks.hold_state import request_of, state_of
-from coord._features.running.shown import next_moment
+from coord._features.running.seen import next_moment
 from coord._platform.green_threads import is_gevent_patched
 from coord._platform.logs import Log
 from coord._platform.scopes import Scope

@@ -17,7 +17,7 @@ from coord._client.lock_request import LockRequest
 from coord._client.loop import Loop
 from coord._features.callables import ignoring_arguments
 from coord._features.calls.caller import Caller, CallerVar
-from coord._features.calls.transferred import record_transfer
+from coord._features.calls.transfer_warning import record_transfer
 from coord._features.elections import redeclared
 from coord._features.elections.campaign import Campaign, Owner, Wording
 from coord._features.elections.hooks import Hook, HookKind, Hooks
@@ -30,7 +30,7 @@ from coord._features.locks.closing import check_acquire, keep_for_calls, keep_fo
 from coord._features.locks.hold_state import request_of
 from coord._features.locks.lock import lock_delay
 from coord._features.running.enclosing import call_for
-from coord._features.running.reports import report_loss
+from coord._features.running.recording import record_loss
 from coord._features.usage import election_mistakes as mistakes
 from coord._features.usage import misuse
 from coord._features.usage.reserved_names import warn_if_reserved
@@ -454,14 +454,14 @@ def leadership_of(candidates: list[Candidate]) -> Leadership | None:
     return next(filter(None, (call_for(None, each.campaign.leadership) for each in candidates)), None)
 
 
-def shown_leadership(candidates: list[Candidate]) -> Leadership | None:
+def seen_leadership(candidates: list[Candidate]) -> Leadership | None:
     """Return `leadership_of(candidates)` for a call whose result shows the application whether it leads."""
     if (leadership := leadership_of(candidates)) is None:
         # A process that has not led during a run has lost nothing, and would get the same result without a fault.
         for candidate in candidates:
             term = candidate.campaign.term
             is_about_to_end = term is not None and term.state is State.LEADING
-            report_loss(math.inf if is_about_to_end else candidate.campaign.term_ended_at)
+            record_loss(math.inf if is_about_to_end else candidate.campaign.term_ended_at)
     return leadership
 
 

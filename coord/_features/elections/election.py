@@ -19,7 +19,7 @@ from coord._features.elections.candidate import (
     Settings,
     candidates_for,
     leadership_of,
-    shown_leadership,
+    seen_leadership,
 )
 from coord._features.elections.endings import Form, Happened, Verdict
 from coord._features.elections.hooks import warn_about_exit
@@ -28,10 +28,10 @@ from coord._features.elections.stuck import check_stopping, warn_if_abort_is_lat
 from coord._features.elections.term import Cause, Term
 from coord._features.locks.hold import why_not_held
 from coord._features.locks.hold_state import state_of
-from coord._features.locks.iterations import warn_if_early
+from coord._features.locks.leader_watches import warn_if_early
 from coord._features.locks.lock import check_delay, gate_notice
 from coord._features.running.enclosing import current_run, working_under
-from coord._features.running.reports import report_leader_check, report_loss, report_loss_hook
+from coord._features.running.recording import record_leader_check, record_loss, record_loss_hook
 from coord._features.usage.arguments import FOREVER, check_name, check_number, check_ttl, timeout_seconds
 from coord._features.work_failures import record_raised
 from coord._platform.callbacks import check_result, check_sync
@@ -119,7 +119,7 @@ class Election:
         lease expired), or one of the reasons of `Hold.on_lost`.
         """
         check_sync(fn, "on_revoked")
-        report_loss_hook()
+        record_loss_hook()
         self._candidate.add_hook("on_revoked", fn)
         return fn
 
@@ -130,7 +130,7 @@ class Election:
         the other hooks.
         """
         check_sync(fn, "on_jeopardy")
-        report_loss_hook()
+        record_loss_hook()
         self._candidate.add_hook("on_jeopardy", fn)
         return fn
 
@@ -230,9 +230,9 @@ class Election:
         False after `resign`, in a forked child, and while the coordinator is not running.
         """
         self._candidate.check_use("is_leader")
-        if shown_leadership([self._candidate]) is not None:
+        if seen_leadership([self._candidate]) is not None:
             return True
-        report_leader_check(self._caller, self.name)
+        record_leader_check(self._caller, self.name)
         return False
 
     def leader(self) -> Leader | None:
@@ -243,7 +243,7 @@ class Election:
         """
         self._caller.running_loop().check()
         leader = read(self._caller.view.leader_info(election_lock(self.name)))
-        self._report_ended_terms()
+        self._record_ended_terms()
         return leader
 
     def observe(self, callback: Callable[[Leader | None], object] | None = None) -> Observation:
@@ -257,9 +257,9 @@ class Election:
         loop = self._caller.running_loop()
         loop.check()
         if callback is not None:
-            report_loss_hook()
+            record_loss_hook()
         observation = Observation(loop, self._caller.view, election_lock(self.name), callback, self._caller)
-        on_read(observation, self._report_ended_terms)
+        on_read(observation, self._record_ended_terms)
         return observation
 
     def __repr__(self) -> str:
@@ -270,12 +270,12 @@ class Election:
     # ----------------------------------------------------------------------------------------------------------------
     # Internal.
 
-    def _report_ended_terms(self) -> None:
+    def _record_ended_terms(self) -> None:
         """Report this process's terms that ended during the caller's run, because the current leader reveals them."""
-        report_leader_check(self._caller, self.name)
+        record_leader_check(self._caller, self.name)
         if current_run() is not None:
             for candidate in self._candidate, *(candidates_for(self._caller, self.name) or ()):
-                report_loss(candidate.campaign.term_ended_at)
+                record_loss(candidate.campaign.term_ended_at)
 
     def _await_term(self, loop: Loop, seconds: float) -> Term | None:
         """Call `Campaign.enter_body` for the function that calls this method."""

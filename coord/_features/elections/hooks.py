@@ -15,7 +15,7 @@ from coord._features.elections.endings import Form, Verdict
 from coord._features.elections.leadership import may_work
 from coord._features.elections.term import Cause, State, Term
 from coord._features.locks.hold_state import state_of
-from coord._features.locks.iterations import warn_if_early
+from coord._features.locks.leader_watches import warn_if_early
 from coord._features.running.enclosing import working_under
 from coord._features.work import AsyncHook, NotStarted, WorkCall
 from coord._features.work_failures import record_failure

@@ -25,8 +25,8 @@ from coord._consensus.machine.values import decode_value, encode_value
 from coord._features.calls.caller import Caller, HasCaller
 from coord._features.locks.hold import Hold
 from coord._features.locks.hold_state import HoldState
-from coord._features.locks.iterations import Iteration
-from coord._features.running.reports import report_invalid
+from coord._features.locks.leader_watches import Iteration
+from coord._features.running.recording import record_invalid
 from coord._platform.callbacks import check_ignored, check_sync
 from coord._platform.logs import Log
 from coord._platform.threads import Bell, copy_error
@@ -66,6 +66,7 @@ class Leader:
 
 class _LeadershipState(HoldState):
     lost_error = LeadershipLost
+    is_plain_lock = False
     #: Receives the reason of a loss that the loop's thread has found.
     on_end: Callable[[str], None]
 
@@ -94,7 +95,7 @@ class Leadership(Hold):
 
     _state_type = _LeadershipState
     _state: _LeadershipState
-    _kind = "leadership"
+    _noun = "leadership"
 
     def __init__(
         self,
@@ -146,7 +147,7 @@ class Leadership(Hold):
                 "The value may or may not have been published."
             )
         if answer[0] != replies.OK:
-            report_invalid(self._state)
+            record_invalid(self._state)
             raise LeadershipLost(f"leadership {self.name!r} was lost before its value was changed")
         self._request.value = data
 

@@ -13,7 +13,7 @@ from coord._features.fencing.memory import MemoryStore
 from coord._features.fencing.sql import SCHEMA, SqlStore, TokenTable, check_table_name
 from coord._features.fencing.sqlite import TIMEOUT, SqliteConnectionStore, SqliteFileStore
 from coord._features.fencing.store import TokenStore, reject_stale
-from coord._features.running.reports import report_loss
+from coord._features.running.recording import record_loss
 from coord._platform import forks
 from coord._platform.strings import plain
 from coord.errors import ConfigurationError
@@ -119,7 +119,7 @@ class FenceGuard:
         """
         resource, token = _checked(resource, token)
         if not (is_accepted := self._store.advance(resource, token) <= token):
-            report_loss()
+            record_loss()
         return is_accepted
 
     def check(self, resource: str, token: int) -> None:

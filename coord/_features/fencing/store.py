@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import AbstractContextManager
 from typing import Any, NoReturn, Protocol
 
-from coord._features.running.reports import report_loss
+from coord._features.running.recording import record_loss
 from coord.errors import StaleToken
 
 
@@ -28,7 +28,7 @@ class TokenStore(Protocol):
 
 
 def reject_stale(resource: str, token: int, newest: int) -> NoReturn:
-    report_loss()
+    record_loss()
     raise StaleToken(
         f"Cannot write to {resource!r}: token {token} is stale, and the newest token is {newest}. Nothing was written. "
         "Another holder has the lock now. Stop the protected work.",

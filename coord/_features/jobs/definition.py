@@ -188,7 +188,7 @@ class Schedule:
         # A backfill does not become the job's current period.
         return due, due != self.timetable.latest(now)
 
-    def report_manual_run(self, due: float, report: JobRun) -> JobRun:
+    def record_manual_run(self, due: float, report: JobRun) -> JobRun:
         """Clear the overdue alert after a manual call has completed a run, and return `report`.
 
         The timers may have given up on that run, in which case they would not clear the alert.

@@ -16,7 +16,7 @@ from functools import partial
 
 from coord._client.view import without_retry_advice
 from coord._features.calls.caller import Caller, CallerVar, Jobs
-from coord._features.calls.transferred import warn_if_cut_short
+from coord._features.calls.transfer_warning import warn_if_cut_short
 from coord._features.jobs import rules
 from coord._features.jobs.admission import Admission
 from coord._features.jobs.key_history import KeyHistory
@@ -27,7 +27,7 @@ from coord._features.jobs.stacks import describe, stack_of, traceback_of
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.jobs.threads import start_thread
 from coord._features.running.enclosing import call_for
-from coord._features.running.reports import report_loss
+from coord._features.running.recording import record_loss
 from coord._platform.logs import Log
 from coord._platform.mutexes import new_lock
 from coord._platform.strings import shortened
@@ -221,11 +221,11 @@ class JobInvocation:
         self.holds.has_raised |= error is not None
         # An enclosing job's function learns of a loss only from the exception of this run.
         if error is not None and losses.may_be_unfinished(self._store.clock()):
-            report_loss()
+            record_loss()
         try:
             call_for(None, partial(self._finish, error))
         except LockLost:
-            report_loss()
+            record_loss()
             raise
 
     def _finish(self, error: BaseException | None) -> None:
@@ -248,7 +248,7 @@ class JobInvocation:
                     is_unfinished = not has_failed and self.holds.may_be_unfinished()
                     self._count_run(failed=has_failed or is_unfinished)
                     if self.is_cancelled:
-                        self._report_revocation()
+                        self._on_revocation()
                     if is_unfinished:
                         self.holds.reject_unfinished()
                     if error is None:
@@ -305,9 +305,9 @@ class JobInvocation:
             self._count_run(failed=True)
             self.move_to(None)
             self.on_cancel()
-            self._report_revocation()
+            self._on_revocation()
 
-    def _report_revocation(self) -> None:
+    def _on_revocation(self) -> None:
         _log.warning(
             "Job %s was cancelled in %s. This was attempt %d, which took %.3f s. %s",
             *(self._shown_name, self._period.label, self._attempt, self._seconds(), self._outlook()),

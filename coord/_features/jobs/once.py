@@ -51,7 +51,7 @@ from coord._features.jobs.store import CoordinatorStore
 from coord._features.locks.hold_state import state_of
 from coord._features.locks.lock import Lock, check_delay, labelled, publishing
 from coord._features.running.enclosing import full_timeouts, working_under
-from coord._features.running.reports import report_skip
+from coord._features.running.recording import record_skip
 from coord._features.signatures import JobParameters, JobResult, P, T
 from coord._features.usage.arguments import NAME_BYTES_MAX, check_name, check_number, timeout_seconds
 from coord._features.usage.reserved_names import warn_if_reserved
@@ -386,7 +386,7 @@ class JobSettings:
         report = JobRun(NOT_NOW, None) if run is None else JobRun(run.outcome, run.key, result)
         count(self.caller, report.outcome)
         if report.outcome == BUSY:
-            report_skip(self.caller.loop)
+            record_skip(self.caller.loop)
         return report
 
 

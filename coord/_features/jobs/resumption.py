@@ -24,7 +24,7 @@ from coord._features.jobs.threads import start_thread
 from coord._features.locks.hold import Hold
 from coord._features.locks.hold_state import HoldState, request_of, state_of
 from coord._features.locks.lock import Lock, new_request
-from coord._features.running.shown import RunLosses
+from coord._features.running.seen import RunLosses
 from coord._platform.logs import Log
 from coord._records.job_keys import ended_paths
 from coord._records.job_record import DONE, RunRecord
@@ -120,7 +120,7 @@ class RunHolds:
         finally:
             self._is_cancellable = False
             if state_of(self.first).lost.is_set:
-                self.losses.report()
+                self.losses.record_loss()
             if state_of(self.first).must_stop and self.losses.may_be_unfinished(self._store.clock()):
                 self._forfeit()
                 state_of(self.first).lose_if_overdue()

@@ -50,7 +50,7 @@ def schedule(
             invoke = partial(function.call, arguments, keywords, due=declared.timetable.moment(at))
             job = declared.job
             report = job.report(steps) if steps.is_done() else execute(job, steps, lambda hold: invoke(hold=hold))
-            return declared.report_manual_run(at, report)
+            return declared.record_manual_run(at, report)
 
         def call(*arguments: Any, **keywords: Any) -> Any:
             return declared.job.result_of_call(function, run(*arguments, **keywords))

@@ -19,8 +19,8 @@ from coord._client.lease import LAPSED, REVOKED, TTL, HoldLease, Lease
 from coord._client.lock_request import OVER, LockRequest
 from coord._client.loop import Loop
 from coord._features.calls.caller import Caller
-from coord._features.running.consequences import BLOCK, Sign
-from coord._features.running.shown import HoldLosses, next_moment
+from coord._features.running.consequences import BLOCK, Seen
+from coord._features.running.seen import HoldLosses, next_moment
 from coord._platform.callbacks import check_ignored
 from coord._platform.logs import Log
 from coord._platform.observed_events import Flag
@@ -73,10 +73,12 @@ class HoldState:
 
     #: The exception raised after the hold is lost.
     lost_error: type[CoordError] = LockLost
+    #: False for a leadership or a shard, which belongs to its campaign even in a `with` statement.
+    is_plain_lock = True
 
     def __init__(
         self,
-        kind: str,
+        noun: str,
         caller: Caller,
         loop: Loop,
         notify: Callable[[LockRequest], None],
@@ -84,8 +86,8 @@ class HoldState:
         ttl: float | None,
         arguments: dict[str, Any],
     ) -> None:
-        """Prepare a request. `kind` is the noun for messages, and `arguments` are those of `LockRequest`."""
-        self.kind = kind
+        """Prepare a request. `noun` names the hold in messages, and `arguments` are those of `LockRequest`."""
+        self.noun = noun
         self.caller = caller
         self.loop = loop
         #: The name that the application knows. That of a leadership is not the name of its lock.
@@ -155,18 +157,17 @@ class HoldState:
 
     def awaits_block(self, loop: Loop) -> bool:
         """Return whether the session of `loop` must last for as long as the block of this hold is open."""
-        # A leadership belongs to its candidate, even in a `with` statement.
-        return self.loop is loop and self.kind == "lock" and (not self._end or self.phase is Phase.KEPT)
+        return self.loop is loop and self.is_plain_lock and (not self._end or self.phase is Phase.KEPT)
 
     # -- messages
 
     @property
     def shown_name(self) -> str:
-        return shown_lock(self.name) if self.kind == "lock" else repr(self.name)
+        return shown_lock(self.name) if self.is_plain_lock else repr(self.name)
 
     @property
     def subject(self) -> str:
-        return f"{self.kind} {self.shown_name}"
+        return f"{self.noun} {self.shown_name}"
 
     def check_process(self) -> None:
         if os.getpid() != self._pid:
@@ -263,7 +264,7 @@ class HoldState:
 
     def lose_if_cut_short(self) -> None:
         """Lose an overdue hold whose work has ended, if that work may have reacted to `stopping`."""
-        if self.losses.signs & BLOCK.loses_hold:
+        if self.losses.seen & BLOCK.loses_hold:
             self.lose_if_overdue()
 
     def end_block(self) -> bool:
@@ -278,11 +279,11 @@ class HoldState:
             return True
         if self.phase is not Phase.KEPT or request.ended or self._pid != os.getpid():
             return False
-        signs = self.losses.signs
+        seen = self.losses.seen
         if self.lost.replacement or self.stopping.replacement:
-            signs = signs | {Sign.ASSIGNED_EVENT}
+            seen = seen | {Seen.ASSIGNED_EVENT}
         now = self.loop.clock()
-        return not signs & BLOCK.voids_result_at_stop and self.lease.is_valid(now) and now < request.until
+        return not seen & BLOCK.voids_result_at_stop and self.lease.is_valid(now) and now < request.until
 
     # -- signals
 
@@ -296,7 +297,7 @@ class HoldState:
         with suppress(IndexError):
             while True:
                 fn = self._callbacks.popleft()
-                self.losses.signs.add(Sign.CALLBACK)
+                self.losses.seen.add(Seen.CALLBACK)
                 self.loop.dispatcher.run(partial(_run_callback, fn, self.subject, self.reason))
 
     def _signal_loss(self) -> None:

@@ -36,7 +36,7 @@ from coord._features.locks.hold import check_granted, leave
 from coord._features.locks.hold_state import Phase, request_of, state_of
 from coord._features.locks.lost_waits import guarded
 from coord._features.running import lost_terms
-from coord._features.running.reports import report_loss, report_skip
+from coord._features.running.recording import record_loss, record_skip
 from coord._features.signatures import Decorator
 from coord._features.usage import guesses, misuse
 from coord._features.usage.arguments import FOREVER, check_name, check_number, check_ttl, timeout_seconds
@@ -647,7 +647,7 @@ def locked(
                 hold = lock.acquire(blocking=on_busy == "wait" or timeout != -1, timeout=timeout)
                 if hold is None:
                     if on_busy == "skip":
-                        report_skip(caller.loop)
+                        record_skip(caller.loop)
                         return None
                     raise timed_out(lock, decorated.label)
                 with hold:
@@ -694,7 +694,7 @@ def check_sequencer(
     caller.running_loop().check()
     hold = HoldName(cluster, name, int(session, 16), int(request), int(token), mode == "s")
     if not (is_valid := caller.view.is_held(hold, linearizable, timeout)):
-        report_loss()
+        record_loss()
     return is_valid
 
 
@@ -824,7 +824,7 @@ def default_delay(options: Options, ttl: float | None) -> float:
 
 def _describe(facts: LockFacts, lock: Lock, pins: Sequence[tuple[str, int, bool]] = ()) -> LockInfo:
     if lock._hold is not None:
-        report_loss(state_of(lock._hold).lost_at)
+        record_loss(state_of(lock._hold).lost_at)
     now, permits = facts.time, facts.permits
     holders = tuple(
         Holder(shown(hold.owner), hold.session, hold.shared, hold.slot, hold.token, _seconds(now - hold.granted_at))

@@ -14,7 +14,7 @@ from coord._features.calls.caller import Caller
 from coord._features.calls.steps import Steps, WaitStep
 from coord._features.running import lost_terms
 from coord._features.running.enclosing import WorkHold, enclosing_works, shortening_works
-from coord._features.running.reports import report_invalid
+from coord._features.running.recording import record_invalid
 from coord._platform.clock import clock
 from coord._platform.threads import Waiter
 
@@ -43,7 +43,7 @@ def _run_checked(holds: list[WorkHold], trapped: list[WorkHold], steps: Steps) -
     def check() -> None:
         for hold in holds + trapped if clock() >= grace_until else holds:
             if hold.lost.is_set or hold.was_lost:
-                report_invalid(hold)
+                record_invalid(hold)
                 raise hold.error()
 
     result = None

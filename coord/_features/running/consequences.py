@@ -1,7 +1,7 @@
 """Decides what a loss means for each kind of work, once coord has shown it to the application.
 
 coord cannot tell whether code has finished or has given up. It knows only whether the code could have known of a loss.
-tests/real/locks/test_shown_losses.py has the same rules as a table of calls.
+tests/real/locks/test_seen_losses.py has the same rules as a table of calls.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from enum import Enum, auto
 
 
-class Sign(Enum):
+class Seen(Enum):
     """A way in which the application may have learned of a loss."""
 
     # The run of a job collects these signs, from all calls in its context.
@@ -36,7 +36,7 @@ class Sign(Enum):
     ASSIGNED_EVENT = auto()
 
 
-Signs = frozenset[Sign]
+SeenSet = frozenset[Seen]
 
 
 @dataclass(frozen=True)
@@ -44,15 +44,15 @@ class Kind:
     """The rules of one kind of work. Each set has the signs after which its consequence applies."""
 
     #: The work may have returned early, so it raises LockLost if it ends during a stop.
-    voids_result_at_stop: Signs = frozenset()
+    voids_result_at_stop: SeenSet = frozenset()
     #: The same applies if the lease was ever invalid during the work.
-    voids_result_after_outage: Signs = frozenset()
+    voids_result_after_outage: SeenSet = frozenset()
     #: The work does not get a new hold in place of a lost one.
-    prevents_resumption: Signs = frozenset()
+    prevents_resumption: SeenSet = frozenset()
     #: An overdue hold is lost when the work ends, even if its lease has recovered.
-    loses_hold: Signs = frozenset()
+    loses_hold: SeenSet = frozenset()
     #: The work is cleaning up, so `shortens_calls` no longer applies.
-    starts_cleanup: Signs = frozenset()
+    starts_cleanup: SeenSet = frozenset()
     #: After the loss of its own hold, the work's blocked calls end early, so that it can check `stopping`.
     shortens_calls: bool = False
     #: After the loss of its own hold, the work cannot acquire a lock. Other work may need a lock for its cleanup.
@@ -62,18 +62,18 @@ class Kind:
 
 
 JOB = Kind(
-    voids_result_at_stop=frozenset({Sign.LOSS_AT_STOP}),
-    voids_result_after_outage=frozenset({Sign.LOSS}),
-    prevents_resumption=frozenset({Sign.LOSS, Sign.WATCHER}),
+    voids_result_at_stop=frozenset({Seen.LOSS_AT_STOP}),
+    voids_result_after_outage=frozenset({Seen.LOSS}),
+    prevents_resumption=frozenset({Seen.LOSS, Seen.WATCHER}),
     rejects_locks=True,
 )
 #: A leader or shard function. `coord._features.elections.endings` decides about its result, whatever it was shown.
-LEADER = Kind(starts_cleanup=frozenset({Sign.END_ON_OWN_THREAD, Sign.CALLBACK}), shortens_calls=True)
+LEADER = Kind(starts_cleanup=frozenset({Seen.END_ON_OWN_THREAD, Seen.CALLBACK}), shortens_calls=True)
 #: A call of a `leader_only` function.
 LEADER_CALL = replace(LEADER, may_finish=True)
 #: The code between the acquisition and the release of a lock. A stop keeps the lock for it, but any other loss voids
 #: its result, whatever it was shown.
 BLOCK = Kind(
-    voids_result_at_stop=frozenset({Sign.END, Sign.STOPPING, Sign.CALLBACK, Sign.ASSIGNED_EVENT}),
-    loses_hold=frozenset({Sign.STOPPING}),
+    voids_result_at_stop=frozenset({Seen.END, Seen.STOPPING, Seen.CALLBACK, Seen.ASSIGNED_EVENT}),
+    loses_hold=frozenset({Seen.STOPPING}),
 )

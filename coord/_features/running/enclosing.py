@@ -18,7 +18,7 @@ from typing import Protocol, TypeVar
 from coord._client.lease import Lease
 from coord._client.loop import Loop
 from coord._features.running.consequences import JOB, LEADER, Kind
-from coord._features.running.shown import HoldLosses, RunLosses
+from coord._features.running.seen import HoldLosses, RunLosses
 from coord._platform.observed_events import Flag
 from coord._platform.statements import contextmanager_with_backstop
 from coord.errors import CoordError
@@ -102,13 +102,13 @@ class _FullTimeouts:
 
 
 @dataclass(slots=True, eq=False)
-class _ReportsTo:
+class _RecordsFor:
     """Hides the enclosing runs from `current_run`, which returns `run` instead."""
 
     run: RunLosses | None
 
 
-_Entry = RunningWork | _FullTimeouts | _ReportsTo
+_Entry = RunningWork | _FullTimeouts | _RecordsFor
 
 #: The entries around the running code, outermost first.
 _entries: ContextVar[tuple[_Entry, ...]] = ContextVar("coord.running", default=())
@@ -160,7 +160,7 @@ def call_for(run: RunLosses | None, function: Callable[[], T]) -> T:
     if current_run() is run:
         return function()
     context = copy_context()
-    context.run(_add, _ReportsTo(run))
+    context.run(_add, _RecordsFor(run))
     return context.run(function)
 
 
@@ -194,6 +194,6 @@ def shortening_works() -> list[RunningWork]:
 def current_run() -> RunLosses | None:
     """Return the run that receives the caller's reports, which is normally that of the innermost job."""
     for entry in reversed(_entries.get()):
-        if isinstance(entry, _ReportsTo) or (isinstance(entry, RunningWork) and entry.kind is JOB):
+        if isinstance(entry, _RecordsFor) or (isinstance(entry, RunningWork) and entry.kind is JOB):
             return entry.run
     return None

@@ -91,7 +91,7 @@ def _hold_on(work: RunningWork, loop: Loop | None) -> WorkHold | None:
 
 
 def _knows_of_loss(work: RunningWork, hold: WorkHold) -> bool:
-    return bool(hold.losses.signs_for(work.thread) & work.kind.starts_cleanup)
+    return bool(hold.losses.seen_by(work.thread) & work.kind.starts_cleanup)
 
 
 def _is_cleaning_up(work: RunningWork, hold: WorkHold) -> bool:

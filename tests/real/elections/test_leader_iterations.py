@@ -10,7 +10,7 @@ import pytest
 import coord
 from coord._features.calls.caller import caller_of
 from coord._features.calls.revocation import revoke
-from coord._features.locks import iterations
+from coord._features.locks import leader_watches
 from coord._features.locks.hold_state import request_of
 from coord._features.recipes.shards import planner
 from coord._features.running import lost_terms
@@ -26,7 +26,7 @@ from support.waiting import MAX_WAIT, until
 @pytest.fixture
 def here(monkeypatch):
     monkeypatch.setattr(planner, "_STABLE_SECONDS", 0.0)  # assigns the shard without waiting for more workers
-    monkeypatch.setattr(iterations, "QUIET_SECONDS", 0.0)
+    monkeypatch.setattr(leader_watches, "QUIET_SECONDS", 0.0)
     monkeypatch.setattr(lost_terms, "TRAPPED_SECONDS", 0.01)
     with coord.Node(options=STEADY, registry=None) as here:
         yield here
@@ -116,7 +116,7 @@ def test_the_iteration_raises_an_error_that_is_not_a_failure(here, caplog, sourc
 @pytest.mark.parametrize("form", ["hook", "shard"])
 def test_background_work_warns_about_an_early_interruption(here, caplog, monkeypatch, form):
     monkeypatch.setattr(misuse, "_warned", WarnOnce())
-    monkeypatch.setattr(iterations, "QUIET_SECONDS", MAX_WAIT)
+    monkeypatch.setattr(leader_watches, "QUIET_SECONDS", MAX_WAIT)
 
     def work(hold):
         with here.config.watch("requests/") as events:

@@ -411,7 +411,7 @@ FOUND_HERE = [
         "a member that stops holds on until it hears of the end of its session",
         "found here",
         (OwnSession, "close", 'self.lease.ended = self.lease.ended or "closed"', "pass"),
-        (OwnSession, "close", "self._report_state(self.lease, EXPIRED)", "pass"),
+        (OwnSession, "close", "self._change_state(self.lease, EXPIRED)", "pass"),
         scenario=a_member_that_leaves_holds_nothing,
     ),
     mutant(

@@ -16,7 +16,7 @@ from coord._features.locks.lock import check_delay
 from coord._features.recipes.reconciler import seconds_left
 from coord._features.recipes.shards.ownership import Shard, ShardSettings
 from coord._features.recipes.shards.worker import Worker
-from coord._features.running.reports import report_loss
+from coord._features.running.recording import record_loss
 from coord._features.usage import misuse
 from coord._features.usage.arguments import check_name, check_number
 from coord._platform.callbacks import check_sync
@@ -114,7 +114,7 @@ class Shards:
             for lock, facts in caller.view.locks(list(locks), left()):
                 owners[locks[lock]] = shown(facts.holders[0].owner) if facts.holders else None
         if (worker := _HANDLES.get(caller).get(self.name, self)._worker) is not None:
-            report_loss(worker.term_ended_at)
+            record_loss(worker.term_ended_at)
         return owners
 
     def close(self) -> bool:

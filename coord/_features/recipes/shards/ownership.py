@@ -48,7 +48,7 @@ class Shard(Leadership):
     requests it again after `session_ttl`.
     """
 
-    _kind = "shard"
+    _noun = "shard"
     #: A number from 0 to `count - 1`, or a whole key of the config map, including the `prefix`.
     item: Any
 

@@ -16,7 +16,7 @@ import pytest
 import coord
 from coord._features.calls.caller import caller_of
 from coord._features.calls.revocation import revoke
-from coord._features.locks import iterations
+from coord._features.locks import leader_watches
 from coord._features.locks.hold_state import request_of, state_of
 from coord._features.recipes.shards import planner
 from coord._features.running import lost_terms
@@ -84,7 +84,7 @@ def reject_token(scene):
 def iterate(scene):
     if not any(work.job for work in enclosing_works()):  # a stop lets a job wait
         with (
-            mock.patch.object(iterations, "QUIET_SECONDS", 0.0),
+            mock.patch.object(leader_watches, "QUIET_SECONDS", 0.0),
             mock.patch.object(lost_terms, "TRAPPED_SECONDS", GRACE),
         ):
             next(scene.watch)

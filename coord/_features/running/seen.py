@@ -11,7 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from coord._client.lease import Lease
-from coord._features.running.consequences import JOB, Sign
+from coord._features.running.consequences import JOB, Seen
 
 if TYPE_CHECKING:
     from coord._client.loop import Loop
@@ -27,13 +27,13 @@ class HoldLosses:
     run: RunLosses | None = None
 
     def __init__(self) -> None:
-        self.signs: set[Sign] = set()
+        self.seen: set[Seen] = set()
         #: The ids of the threads that have been shown that the work under the hold must stop.
         self.threads: set[int] = set()
 
-    def signs_for(self, thread: int) -> set[Sign]:
+    def seen_by(self, thread: int) -> set[Seen]:
         """Return the signs of a function that runs on `thread`."""
-        return self.signs | {Sign.END_ON_OWN_THREAD} if thread in self.threads else self.signs
+        return self.seen | {Seen.END_ON_OWN_THREAD} if thread in self.threads else self.seen
 
 
 class RunLosses:
@@ -47,18 +47,18 @@ class RunLosses:
         self._moment = next_moment()
         self.has_returned = False
         # A function that has its hold may learn of the end of its session from a rejected token.
-        self._signs = {Sign.WATCHER} if takes_hold else set()
+        self._seen = {Seen.WATCHER} if takes_hold else set()
 
-    def report(self) -> None:
+    def record_loss(self) -> None:
         """Record that the function was shown a loss."""
         if not self.has_returned:
-            self._signs.add(Sign.LOSS)
+            self._seen.add(Seen.LOSS)
             if self._is_stopping():
-                self._signs.add(Sign.LOSS_AT_STOP)
+                self._seen.add(Seen.LOSS_AT_STOP)
 
-    def report_watcher(self) -> None:
+    def record_watcher(self) -> None:
         if not self.has_returned:
-            self._signs.add(Sign.WATCHER)
+            self._seen.add(Seen.WATCHER)
 
     def close(self) -> None:
         """Ignore further reports, because the function has ended."""
@@ -74,18 +74,18 @@ class RunLosses:
     @property
     def allows_new_hold(self) -> bool:
         """Whether the run can still count if its hold is replaced."""
-        return not self._signs & JOB.prevents_resumption
+        return not self._seen & JOB.prevents_resumption
 
     def may_have_seen(self, moment: int) -> bool:
         """Return whether the function was shown a loss, which may be the one that happened at `moment`."""
-        return Sign.LOSS in self._signs and self.started_before(moment)
+        return Seen.LOSS in self._seen and self.started_before(moment)
 
     def may_be_unfinished(self, now: float) -> bool:
         """Return whether the function may have returned early because of a loss, so that the run must not count."""
         was_invalid = not self._lease.is_valid(now) or self._lease.invalid_at >= self._started_at
-        if was_invalid and self._signs & JOB.voids_result_after_outage:
+        if was_invalid and self._seen & JOB.voids_result_after_outage:
             return True
-        return bool(self._signs & JOB.voids_result_at_stop)
+        return bool(self._seen & JOB.voids_result_at_stop)
 
     def await_verdict(self, loop: Loop) -> None:
         """If the function was shown a loss, block until the lease has been renewed or has run out.
@@ -98,6 +98,6 @@ class RunLosses:
         def is_decided() -> bool | None:
             return self._lease.confirmed_at >= returned_at or self.may_be_unfinished(loop.clock()) or None
 
-        if self._signs & JOB.voids_result_after_outage and not is_decided():
+        if self._seen & JOB.voids_result_after_outage and not is_decided():
             loop.post(loop.local.own.renew_now)
             loop.when(is_decided, returned_at + loop.engine.options.lease)

@@ -11,75 +11,75 @@ import threading
 from typing import TYPE_CHECKING
 
 from coord._client.lease import VALID
-from coord._features.running.consequences import JOB, Sign
+from coord._features.running.consequences import JOB, Seen
 from coord._features.running.enclosing import WorkHold, current_run, enclosing_works
 
 if TYPE_CHECKING:
     from coord._client.loop import Loop
 
 
-def report_loss(moment: float = math.inf) -> None:
+def record_loss(moment: float = math.inf) -> None:
     """Record that the caller is shown a loss. It is ignored if it happened at a `moment` before the run started."""
     if (run := current_run()) is not None and run.started_before(moment):
-        run.report()
+        run.record_loss()
 
 
-def report_loss_hook() -> None:
+def record_loss_hook() -> None:
     """Record that the caller has registered a hook for losses.
 
     The hook runs on another thread, where its call cannot be traced to the run. Registering it therefore counts as
     being shown a loss, which matters only if the lease does become invalid.
     """
-    report_loss()
+    record_loss()
 
 
-def report_state(state: str) -> None:
+def record_state(state: str) -> None:
     """Record that the caller is shown a session's state, or a result that follows from it."""
     if state != VALID:
-        report_loss()
+        record_loss()
 
 
-def report_session_id(loop: Loop, session: int) -> None:
+def record_session_id(loop: Loop, session: int) -> None:
     """Record that the caller is shown the id of a coordinator's session."""
     if (run := current_run()) is not None and run.is_replaced_by(loop, session):
-        run.report()
+        run.record_loss()
 
 
-def report_skip(loop: Loop | None) -> None:
+def record_skip(loop: Loop | None) -> None:
     """Record that a call was skipped because it did not get its lock. That shows a loss unless the session is valid."""
     if loop is not None and loop.running:
-        report_state(loop.local.own.lease.state(loop.clock()))
+        record_state(loop.local.own.lease.state(loop.clock()))
 
 
-def report_watching() -> None:
+def record_watching() -> None:
     """Record that the caller has an event or a callback for the loss of a hold, which other threads may act on."""
     if (run := current_run()) is not None:
-        run.report_watcher()
+        run.record_watcher()
 
 
-def report_invalid(hold: WorkHold) -> None:
+def record_invalid(hold: WorkHold) -> None:
     """Record that the caller is shown that `hold` is not valid. That is not a loss if the application released it."""
     _mark_invalid(hold)
     if hold.lost.is_set or not hold.has_ended or hold.was_lost:
-        report_loss()
+        record_loss()
         if (run := hold.losses.run) is not None:
-            run.report()
+            run.record_loss()
 
 
-def report_stopping(hold: WorkHold) -> None:
+def record_stopping_seen(hold: WorkHold) -> None:
     """Record that the caller has found the `stopping` event of `hold` set."""
     hold.losses.threads.add(threading.get_ident())
     if hold.stopping.is_set:  # the application may have set the event itself
-        hold.losses.signs.add(Sign.STOPPING)
-    report_invalid(hold)
+        hold.losses.seen.add(Seen.STOPPING)
+    record_invalid(hold)
 
 
-def report_stop(hold: WorkHold) -> None:
+def record_coordinator_stop(hold: WorkHold) -> None:
     """Record that a call inside the block of `hold` has revealed a stop, so that the block may return early."""
-    hold.losses.signs.add(Sign.END)
+    hold.losses.seen.add(Seen.END)
 
 
-def report_leader_check(caller: object, election: str) -> None:
+def record_leader_check(caller: object, election: str) -> None:
     """Record that the running code has asked who leads `election`, which reveals the loss of its own term."""
     for work in enclosing_works():
         hold = None if work.kind is JOB else work.hold
@@ -91,4 +91,4 @@ def _mark_invalid(hold: WorkHold) -> None:
     if hold.was_granted and not hold.is_held():  # a late renewal is reported too
         hold.losses.threads.add(threading.get_ident())
     if hold.has_ended:
-        hold.losses.signs.add(Sign.END)
+        hold.losses.seen.add(Seen.END)

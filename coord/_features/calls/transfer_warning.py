@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 
 from coord._features.calls.caller import Caller, CallerVar
-from coord._features.running.shown import RunLosses, next_moment
+from coord._features.running.seen import RunLosses, next_moment
 from coord._platform.logs import Log
 
 _log = Log("coord.jobs")

@@ -18,7 +18,7 @@ from coord._features.calls.caller import Caller
 from coord._features.locks.closing import wait_for_update
 from coord._features.running import lost_terms
 from coord._features.running.enclosing import RunningWork, WorkHold, enclosing_works, shortening_works
-from coord._features.running.reports import report_stopping
+from coord._features.running.recording import record_stopping_seen
 from coord._features.usage import misuse
 from coord._platform.threads import Waitable, wake
 from coord.errors import ClosedError, CoordError, ErrorKind, LeadershipLost, kind_of, with_kind
@@ -66,7 +66,7 @@ class Iteration:
                 work.interrupt_at = max(started + quiet_seconds, clock() + lost_terms.TRAPPED_SECONDS)
             wait_for_update(self._caller, waits, is_ready, max(0.0, work.interrupt_at - clock()))
             if not is_ready():
-                report_stopping(holds[work])
+                record_stopping_seen(holds[work])
                 # An event that was expected around now could have ended the loop within a stop's grace period.
                 is_early = abs(started + self._slow_seconds - clock()) < 2 * QUIET_SECONDS
                 kind = ErrorKind.ITERATION_STOPPED_EARLY if is_early else ErrorKind.ITERATION_STOPPED

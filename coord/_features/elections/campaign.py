@@ -5,6 +5,13 @@ wait, and the loop's thread makes all transitions.
 
 A term ends permanently when the lease expires, even if the session recovers. The work stops before the lock is
 released, and the next term is not requested while a task of the previous one is running.
+
+Any thread can end a term with `request_resignation`, or with `request_new_term` if the campaign continues. The loop's
+thread then takes one of three paths:
+
+    _cancel_request   The lock has not been granted, so the request is withdrawn.
+    step_down         The lock is held. It is released when the tasks and the `leader_only` calls have ended.
+    _lose_term        The lease or the hold has ended. After the tasks, `_release_lost_lock` frees any remaining hold.
 """
 
 from __future__ import annotations
@@ -115,7 +122,7 @@ class Campaign:
         self.is_wanted = False
         self.has_requested = False
         self.term: Term | None = None
-        #: The latest term that was lost. It may still have the lock for its `leader_only` calls. See `_give_up`.
+        #: The latest term that was lost. It may still have the lock for its `leader_only` calls. See `_release_lost_lock`.
         self.lost_term: Term | None = None
         #: The `next_moment` at which a term last left LEADING.
         self.term_ended_at = -math.inf
@@ -162,7 +169,7 @@ class Campaign:
         """Record whether the lock is wanted. A request follows at the next `reconsider`."""
         self.is_wanted = is_wanted
 
-    def resign(self, cause: Cause, successor: str = "") -> Term | None:
+    def request_resignation(self, cause: Cause, successor: str = "") -> Term | None:
         """Stop wanting the lock, without waiting. Return the term that will end."""
         with self.condition:
             self.is_wanted = False
@@ -174,14 +181,14 @@ class Campaign:
                 self._owner.on_unwanted()
             self.condition.notify_all()
         if loop is not None:
-            loop.post(partial(self.run_locked, self._withdraw, term, cause, successor))
+            loop.post(partial(self.run_locked, self._step_down_or_cancel, term, cause, successor))
         return term
 
-    def end_term(self, term: Term, *, has_failed: bool = False) -> None:
+    def request_new_term(self, term: Term, *, has_failed: bool = False) -> None:
         """End a term whose work cannot continue, and campaign again. With `has_failed`, wait `session_ttl` first."""
         term.has_failed |= has_failed
         term.leadership.stopping.set()  # immediately, so that `Election.run` does not reuse the term
-        term.loop.post(partial(self.run_locked, self._end_interrupted, term))
+        term.loop.post(partial(self.run_locked, self._step_down_or_lose, term))
 
     def is_answered(self, grants_by: float = -math.inf) -> bool:
         """Return whether the group has granted or queued the request, or no request is about to be sent.
@@ -239,7 +246,7 @@ class Campaign:
         """Request or give up the lock, for an owner that makes this decision on the loop's thread."""
         if is_wanted != self.is_wanted:
             self.is_wanted = is_wanted
-            self.run_locked(self._withdraw, None if is_wanted else self.term, Cause.RESIGNATION, "")
+            self.run_locked(self._step_down_or_cancel, None if is_wanted else self.term, Cause.RESIGNATION, "")
 
     def run_locked(self, act: Callable[..., None], *arguments: Any, timeout: float = BRIEF_WAIT_SECONDS) -> None:
         """Call `act` with the condition held, and wake the waiting threads.
@@ -282,14 +289,14 @@ class Campaign:
     def reconsider(self, successor: str = "") -> None:
         """Request the lock if it is wanted, or give it up if `Owner.may_campaign` has become false."""
         is_paused = self.is_wanted and not self._owner.may_campaign()
-        self._withdraw(self.term if is_paused else None, Cause.PAUSE, successor)
+        self._step_down_or_cancel(self.term if is_paused else None, Cause.PAUSE, successor)
 
-    def _withdraw(self, term: Term | None, cause: Cause, successor: str) -> None:
+    def _step_down_or_cancel(self, term: Term | None, cause: Cause, successor: str) -> None:
         """End `term`, if any, and then `_advance`. A request keeps its place in the queue if it is wanted again."""
         if term is not None and term.state is not State.CAMPAIGNING:
             self.step_down(term, cause, successor)
         elif term is not None and not (self.is_wanted and self._owner.may_campaign()):
-            self._abandon(term)
+            self._cancel_request(term)
         self._advance()
 
     # -- between terms
@@ -308,7 +315,7 @@ class Campaign:
         elif self.is_active:
             term = Term(loop, self.condition)
             notify = partial(self.run_locked, self._on_response, term)
-            term.leadership = self._owner.new_leadership(loop, notify, partial(self.run_locked, self._expire, term))
+            term.leadership = self._owner.new_leadership(loop, notify, partial(self.run_locked, self._lose_term, term))
             self.term = term
             self.has_requested = True
             request = request_of(term.leadership)
@@ -316,7 +323,7 @@ class Campaign:
             loop.local.requests.acquire(request)
         self._owner.on_activity_changed()
 
-    def _on_ended(self, term: Term, backoff: float = 0.0, boost: int = 0) -> None:
+    def _forget_term(self, term: Term, backoff: float = 0.0, boost: int = 0) -> None:
         """Forget an ENDED term, and campaign again after `backoff` seconds."""
         self.term = None
         self._error = term.loop.local.failure
@@ -338,7 +345,7 @@ class Campaign:
         if request.outcome != GRANTED:
             self._on_refused(term, request.error)
         elif not self.is_wanted:
-            self._abandon(term)  # a caller has resigned, and `_withdraw` has not run yet
+            self._cancel_request(term)  # a caller has resigned, and `_step_down_or_cancel` has not run yet
         elif term.succeeds_lapse_at is not None:
             loop.engine.check_outage(term.succeeds_lapse_at, partial(self.run_locked, self._on_outage_checked, term))
         elif term.apply(Event.GRANTED):
@@ -364,7 +371,7 @@ class Campaign:
         if was_outage and term.loop.local.failure is None:
             self._on_response(term, request_of(term.leadership))
         else:
-            self._abandon(term)
+            self._cancel_request(term)
 
     def _on_refused(self, term: Term, error: CoordError | None) -> None:
         if not term.apply(Event.WITHDRAWN):
@@ -374,13 +381,13 @@ class Campaign:
             self._logged_refusal = str(error)
             message = "%s: the campaign for election %r was refused and will be retried: %s"
             _log.warning(message, term.loop.name, self._name, error)
-        self._on_ended(term, _REFUSED_SECONDS)
+        self._forget_term(term, _REFUSED_SECONDS)
 
-    def _abandon(self, term: Term) -> None:
+    def _cancel_request(self, term: Term) -> None:
         if term.apply(Event.WITHDRAWN):
             term.loop.local.requests.abandon(request_of(term.leadership))
             state_of(term.leadership).retire()
-            self._on_ended(term)
+            self._forget_term(term)
 
     # -- leaving LEADING
 
@@ -389,16 +396,16 @@ class Campaign:
         if term is None or not term.keeps_lock or lease is not request_of(term.leadership).lease:
             return
         if state == LEASE_SUSPENDED:
-            self._expire(term, SUSPENDED)
+            self._lose_term(term, SUSPENDED)
         elif state == JEOPARDY and term.state is State.LEADING:
             self._owner.on_jeopardy(term)
 
-    def _end_interrupted(self, term: Term) -> None:
+    def _step_down_or_lose(self, term: Term) -> None:
         if term.leadership.held():
             self.step_down(term, Cause.FAILURE)
         elif term.may_have_tasks:
             term.loop.local.requests.end_if_run_out(request_of(term.leadership), term.loop.clock())
-            self._expire(term, SUSPENDED)
+            self._lose_term(term, SUSPENDED)
 
     def step_down(self, term: Term, cause: Cause, successor: str = "") -> None:
         """Signal the work to stop, and then release the lock to the owner `successor`, if that is waiting."""
@@ -406,29 +413,29 @@ class Campaign:
             return
         term.cause = cause
         term.successor = successor
-        self._stop_leading(term, Event.STEP_DOWN, cause.reason)
+        self._signal_work(term, Event.STEP_DOWN, cause.reason)
         self._check_tasks(term)
         if cause is Cause.TRANSFER:
             self._stuck.monitor(term)
         elif calls_of(term.leadership):
             self._stuck.monitor_calls(term)
 
-    def _expire(self, term: Term, reason: str) -> None:
+    def _lose_term(self, term: Term, reason: str) -> None:
         if not term.keeps_lock:
-            self._abandon(term)  # `run_locked` may have delayed the grant until after the loss
+            self._cancel_request(term)  # `run_locked` may have delayed the grant until after the loss
             return
         self.lost_term = term
         state_of(term.leadership).lose(SUSPENDED)
         if term.state is State.LEADING:
             if reason == SUSPENDED and _was_healthy(term):
                 term.lapsed_at = state_of(term.leadership).lease.valid_until
-            self._stop_leading(term, Event.EXPIRED, reason)
+            self._signal_work(term, Event.EXPIRED, reason)
         else:
             term.apply(Event.EXPIRED)
         self._check_tasks(term)
         self._stuck.monitor(term)
 
-    def _stop_leading(self, term: Term, event: Event, reason: str) -> None:
+    def _signal_work(self, term: Term, event: Event, reason: str) -> None:
         # These come before the state, which other threads read without the condition.
         self.term_ended_at = next_moment()
         term.reason = reason
@@ -453,25 +460,25 @@ class Campaign:
         # If only the lease expired, the session may have recovered and still hold the lock.
         request = request_of(term.leadership)
         if term.lapsed_at is not None and request.state == HELD and self.is_active and not term.has_failed:
-            self._succeed_itself(term, request)
+            self._queue_first(term, request)
         else:
-            self._give_up(term)
-            self._on_lock_gone(term)
+            self._release_lost_lock(term)
+            self._log_and_forget(term)
 
-    def _succeed_itself(self, term: Term, request: LockRequest) -> None:
+    def _queue_first(self, term: Term, request: LockRequest) -> None:
         """Queue ahead of the candidates with the same priority, and only then give up the lock.
 
         After an outage, the group treats every session as alive for another `session_ttl`. It would elect a candidate
         whose host is still away, and then wait for that session and the lock-delay. Whether the whole group was
         unavailable, or only this process was partitioned, is unknown until the grant. See `_on_outage_checked`.
         """
-        self._on_lock_gone(term, boost=1)
-        self._give_up(term)
+        self._log_and_forget(term, boost=1)
+        self._release_lost_lock(term)
         if self.term is not None:
             self.term.succeeds_lapse_at = term.lapsed_at
             self._end_boost(self.term, request)
 
-    def _give_up(self, term: Term, since: float | None = None) -> None:
+    def _release_lost_lock(self, term: Term, since: float | None = None) -> None:
         """Give up the lock of a lost term when its `leader_only` calls have ended, or the lock-delay has passed.
 
         The group applies no lock-delay to a lock that is given up, so a successor would start beside those calls.
@@ -481,7 +488,7 @@ class Campaign:
         since = loop.clock() if since is None else since
         is_delayed = loop.clock() < since + request.delay / NANOSECONDS
         if is_delayed and request.state == HELD and calls_of(term.leadership):
-            loop.later(_CALLS_SECONDS, partial(self.run_locked, self._give_up, term, since))
+            loop.later(_CALLS_SECONDS, partial(self.run_locked, self._release_lost_lock, term, since))
         else:
             loop.local.requests.lapse(request)
 
@@ -490,7 +497,7 @@ class Campaign:
         if term.state is not State.CAMPAIGNING:
             return
         if former.state == OVER and request_of(term.leadership).state == WAITING:
-            self._abandon(term)
+            self._cancel_request(term)
         else:
             term.loop.later(_BOOST_SECONDS, partial(self.run_locked, self._end_boost, term, former))
 
@@ -504,9 +511,9 @@ class Campaign:
 
     def _on_released(self, term: Term, reply: object) -> None:
         if term.apply(Event.RELEASED):
-            self._on_lock_gone(term)
+            self._log_and_forget(term)
 
-    def _on_lock_gone(self, term: Term, boost: int = 0) -> None:
+    def _log_and_forget(self, term: Term, boost: int = 0) -> None:
         engine = term.loop.engine
         with suppress(ValueError):
             engine.own.watchers.remove(self._watcher)
@@ -522,7 +529,7 @@ class Campaign:
             election=self._name,
             reason=term.reason,
         )
-        self._on_ended(term, engine.options.session_ttl if term.has_failed else 0.0, boost)
+        self._forget_term(term, engine.options.session_ttl if term.has_failed else 0.0, boost)
 
 
 def _was_healthy(term: Term) -> bool:

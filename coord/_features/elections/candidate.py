@@ -145,9 +145,9 @@ class Candidate(Owner):
                 return
             if not self.hooks.of_kind[kind]:
                 self._survives_restart = False  # the candidate would lead without doing any work
-                self._begin_resignation(Cause.RESIGNATION)
+                self._resign_without_waiting(Cause.RESIGNATION)
             elif (term := self.campaign.term) is not None and term.state is State.LEADING:
-                self.campaign.end_term(term)  # the hook may be running
+                self.campaign.request_new_term(term)  # the hook may be running
 
     def check_use(self, use: str) -> None:
         """Warn if the application seems to mistake this candidate for another one."""
@@ -193,7 +193,7 @@ class Candidate(Owner):
             self._mark_used()
         self._survives_restart = False
         self._resignations += 1
-        return self.release(cause, successor)
+        return self.resign_until_restart(cause, successor)
 
     def start_waiter(self) -> Callable[[], bool]:
         """Return a function for any thread that starts the coordinator for `run`, even through an outage.
@@ -205,9 +205,9 @@ class Candidate(Owner):
             self._check_open()
         return partial(self._caller.lifecycle.outlast_outage, lambda: self._resignations == resignations)
 
-    def release(self, cause: Cause = Cause.RESIGNATION, successor: str = "") -> bool:
-        """Resign for this run. Returns whether the work has stopped and the lock was released within `stop_timeout`."""
-        term = self._begin_resignation(cause, successor)
+    def resign_until_restart(self, cause: Cause = Cause.RESIGNATION, successor: str = "") -> bool:
+        """Resign, and return whether the work has stopped and the lock was released within `stop_timeout`."""
+        term = self._resign_without_waiting(cause, successor)
         return term is None or self.stuck.await_release(term)
 
     @contextmanager_with_backstop
@@ -230,16 +230,16 @@ class Candidate(Owner):
                 self._attach(loop)
                 yield loop
             finally:
-                self._vacate(call)
+                self._end_call(call)
         except BaseException:
-            self._vacate(call)  # a signal handler may have interrupted the first attempt
+            self._end_call(call)  # a signal handler may have interrupted the first attempt
             raise
 
-    def _vacate(self, call: _Call) -> None:
+    def _end_call(self, call: _Call) -> None:
         if self._call is call:
             if (term := self.campaign.term) is not None:
                 self.campaign.leave_body(term)
-            self._begin_resignation(Cause.RESIGNATION)
+            self._resign_without_waiting(Cause.RESIGNATION)
             self._call = None
 
     def _check_open(self) -> None:
@@ -271,10 +271,10 @@ class Candidate(Owner):
         loop.post(partial(self._caller.serving.add, self, loop))
         loop.post(self.serving_changed if self.stand_in is None else self.stand_in.reconsider)
 
-    def _begin_resignation(self, cause: Cause, successor: str = "") -> Term | None:
+    def _resign_without_waiting(self, cause: Cause, successor: str = "") -> Term | None:
         if os.getpid() != self._caller.pid:
             self._caller.running_loop()  # raises ForkedError, because the candidate belongs to the parent
-        return self.campaign.resign(cause, successor)
+        return self.campaign.request_resignation(cause, successor)
 
     # ----------------------------------------------------------------------------------------------------------------
     # Stops, restarts and forks.
@@ -296,7 +296,7 @@ class Candidate(Owner):
             keep_for_calls(self._caller, term.leadership, calls_of(term.leadership))
         if (lost := self.campaign.lost_term) is not None:
             keep_for_lost_calls(self._caller, lost.leadership, calls_of(lost.leadership))
-        return self._begin_resignation(Cause.CLOSE)
+        return self._resign_without_waiting(Cause.CLOSE)
 
     def _ends_at_stop(self) -> bool:
         return self.campaign.is_wanted and not self._survives_restart
@@ -348,7 +348,7 @@ class Candidate(Owner):
             self.name,
             notify,
             ended,
-            self.release,
+            self.resign_until_restart,
             name=election_lock(self.name),
             priority=settings.priority(),
             delay=lock_delay(settings.lock_delay, False, loop, settings.ttl),

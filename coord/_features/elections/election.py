@@ -319,13 +319,13 @@ class Election:
         """Act on the end of the body of `run` or `lead`. Unless the body is repeated, wait for the release."""
         verdict = endings.decide(form, error, endings.happened_in(term, self._campaign.is_wanted))
         if verdict is Verdict.REPEAT:
-            self._campaign.end_term(term)
+            self._campaign.request_new_term(term)
             return verdict
         loss = why_not_held(term.leadership) if verdict is Verdict.RAISE_LOSS else None
         if error is not None:
             record_if_crash(self, error)  # after the verdict, which a loss during the write must not change
         self._campaign.leave_body(term)
-        self._candidate.release()
+        self._candidate.resign_until_restart()
         if loss is not None:
             raise loss
         return verdict

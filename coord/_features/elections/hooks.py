@@ -170,7 +170,7 @@ class Hooks:
             with self._campaign.condition:
                 if not leadership.stopping.is_set() and not leadership.held():
                     # The loop has not noticed yet. The lease may recover, so end the term to get a new one.
-                    self._campaign.end_term(term)
+                    self._campaign.request_new_term(term)
                 if term.state is not State.LEADING or leadership.stopping.is_set():
                     progress.is_skipped = not progress.called
                     return
@@ -187,7 +187,7 @@ class Hooks:
             finally:
                 progress.running = None
             if error is not None:
-                self._campaign.end_term(term, has_failed=True)
+                self._campaign.request_new_term(term, has_failed=True)
                 self._record(term, error, ran=term.loop.clock() - started, retry=term.loop.engine.options.session_ttl)
         if may_work(leadership):
             self._on_returned(term)
@@ -216,7 +216,7 @@ class Hooks:
                 _log.failure(error, "%s: a hook of election %r raised an exception", name, self._name)
             elif verdict is Verdict.REPEAT:
                 _log.warning("%s: a hook of election %r stopped after the loss with %r", name, self._name, error)
-                self._campaign.end_term(term)  # the lease may recover before the loop notices that it ran out
+                self._campaign.request_new_term(term)  # the lease may recover before the loop notices that it ran out
             elif kind == "on_revoked" and not isinstance(hook, AsyncHook):
                 _log.warning("%s: sys.exit() in on_revoked of election %r does not end the process.", name, self._name)
             elif isinstance(hook, AsyncHook) and is_async(hook.function):

@@ -118,7 +118,7 @@ class ItemCandidate(Owner):
     def _release(self) -> None:
         if (term := self.campaign.term) is not None:
             # Without the backoff, a function that always releases would be called without a pause.
-            self.campaign.end_term(term, has_failed=True)
+            self.campaign.request_new_term(term, has_failed=True)
 
     def _start_call(self, term: Term, delay: float) -> None:
         """Call the worker's function on a new thread. The next call follows `delay` seconds after its end."""

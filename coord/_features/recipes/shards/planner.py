@@ -72,7 +72,7 @@ class Planner(Owner):
     def new_leadership(
         self, loop: Loop, notify: Callable[[LockRequest], None], ended: Callable[[str], None]
     ) -> Leadership:
-        resign = partial(self.campaign.resign, Cause.RESIGNATION)
+        resign = partial(self.campaign.request_resignation, Cause.RESIGNATION)
         # No lock-delay, because each write requires the leadership.
         lock = election_lock(self._name)
         return Leadership(self._caller, loop, self._name, notify, ended, resign, name=lock, delay=0)

@@ -98,7 +98,7 @@ class Worker(Reconciler):
         # First, so that the next owners are already waiting when the locks are released.
         self._wake(self._loop)
         for campaign in self._campaigns():
-            campaign.resign(Cause.CLOSE)
+            campaign.request_resignation(Cause.CLOSE)
 
     def wait_stopped(self, deadline: float) -> bool:
         """Wait for the item functions to stop after `begin_close`.

@@ -62,18 +62,30 @@ class Iteration:
         if (work := find_stopped()) is not None:
             # Later events do not postpone the error, or a busy loop that never checks `stopping` would never end.
             if work.interrupt_at is None:
-                quiet_seconds = QUIET_SECONDS * (2 if self._slow_seconds else 1)
-                work.interrupt_at = max(started + quiet_seconds, clock() + lost_terms.TRAPPED_SECONDS)
+                work.interrupt_at = interrupt_time(started, clock(), self._slow_seconds)
             wait_for_update(self._caller, waits, is_ready, max(0.0, work.interrupt_at - clock()))
             if not is_ready():
                 record_stopping_seen(holds[work])
-                # An event that was expected around now could have ended the loop within a stop's grace period.
-                is_early = abs(started + self._slow_seconds - clock()) < 2 * QUIET_SECONDS
+                is_early = is_event_near(clock() - started, self._slow_seconds)
                 kind = ErrorKind.ITERATION_STOPPED_EARLY if is_early else ErrorKind.ITERATION_STOPPED
                 raise with_kind(kind, _error_of(holds[work]))
-        if (waited := clock() - started) > QUIET_SECONDS / 2:
-            self._slow_seconds = waited
+        self._slow_seconds = latest_slow_wait(clock() - started, self._slow_seconds)
         return is_over
+
+
+def interrupt_time(started: float, signalled: float, slow_seconds: float) -> float:
+    """Return when to interrupt a wait that began at `started`, if its function has had to stop since `signalled`."""
+    return max(started + QUIET_SECONDS * (2 if slow_seconds else 1), signalled + lost_terms.TRAPPED_SECONDS)
+
+
+def is_event_near(waited: float, slow_seconds: float) -> bool:
+    """Return whether the next event, expected after `slow_seconds`, might have come within a stop's grace period."""
+    return abs(slow_seconds - waited) < 2 * QUIET_SECONDS
+
+
+def latest_slow_wait(waited: float, slow_seconds: float) -> float:
+    """Return the length of the latest slow wait, after a further wait of `waited` seconds."""
+    return waited if waited > QUIET_SECONDS / 2 else slow_seconds
 
 
 def warn_if_early(error: BaseException, name: str) -> None:

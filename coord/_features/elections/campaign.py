@@ -122,7 +122,7 @@ class Campaign:
         self.is_wanted = False
         self.has_requested = False
         self.term: Term | None = None
-        #: The latest term that was lost. It may still have the lock for its `leader_only` calls. See `_release_lost_lock`.
+        #: The latest lost term, which may keep the lock for its `leader_only` calls. See `_release_lost_lock`.
         self.lost_term: Term | None = None
         #: The `next_moment` at which a term last left LEADING.
         self.term_ended_at = -math.inf

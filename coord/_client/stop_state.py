@@ -41,11 +41,12 @@ class StopState:
 
     @property
     def phase(self) -> StopPhase:
+        is_draining = self.is_draining  # read first, because the drain may end just after a stop has started
         if self.is_closing:
             return StopPhase.CLOSING
         if self.is_finishing:
             return StopPhase.FINISHING
-        return StopPhase.DRAINING if self.is_draining else StopPhase.RUNNING
+        return StopPhase.DRAINING if is_draining else StopPhase.RUNNING
 
     @property
     def is_ending_work(self) -> bool:

@@ -175,7 +175,7 @@ class JobInvocation:
         self._owner = owner
         self._jobs = self._caller.jobs
         with self._jobs.condition:
-            if self._store.loop.stop_state.is_ending_work:
+            if self._caller.is_ending_work:
                 raise ClosedError(f"Job {self._shown_name} was not started, because the coordinator is stopping.")
             self._thread = threading.get_ident()
             self._jobs.threads[self] = self._thread

@@ -18,9 +18,7 @@ from coord._member.joining import Joining
 from coord._member.membership_requests import MembershipRequests
 from coord._member.state import ReplicaState
 from coord._member.status import ReplicaStatus
-
-#: The default time limit for leaving the group gracefully, in seconds.
-LEAVE_SECONDS = 20.0
+from coord._process.stop_limits import LEAVE_SECONDS
 
 
 class ElasticManager:

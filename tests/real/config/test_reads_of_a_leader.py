@@ -16,7 +16,7 @@ def test_a_wait_for_a_revision_outlasts_the_grace_period(monkeypatch):
         raise SystemExit  # a return would start another campaign
 
     seconds = []
-    monkeypatch.setattr(lost_terms, "GRACE_SECONDS", 0.01)
+    monkeypatch.setattr(lost_terms, "TRAPPED_SECONDS", 0.01)
     with coord.Node("a", registry=None) as here, pytest.raises(SystemExit):
         here.election("leader").run(work)
     assert seconds[0] > 0.25

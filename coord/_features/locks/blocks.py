@@ -37,8 +37,8 @@ class LockBlock:
     origin: streams.Origin | None = None
     #: A newer block has a higher number.
     number: int = field(default_factory=itertools.count().__next__)
-    #: The sets that contain the block while it is open. The last one decides whether it is open, because an interrupt
-    #: can end `remove` early.
+    #: The sets that contain the block while it is open. Only the last set counts for `is_open`, because an
+    #: interrupt can end `remove` early.
     sets: tuple[dict[LockBlock, None], ...] = ({},)
 
     def abandon(self) -> None:
@@ -74,7 +74,6 @@ def _of_thread(lock: tuple[object, str], thread: threading.Thread) -> dict[LockB
 
 
 def add(block: LockBlock) -> None:
-    """Register a block."""
     global _unreleased
     scope = block.scope
     if scope.can_move:

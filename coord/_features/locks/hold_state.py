@@ -90,7 +90,7 @@ class HoldState:
         self.noun = noun
         self.caller = caller
         self.loop = loop
-        #: The name that the application knows. That of a leadership is not the name of its lock.
+        #: The name that the application knows. For a leadership, it differs from the name of the lock.
         self.name = name
         self.request = LockRequest(name, notify=notify, lost=self._on_lost, **arguments)
         self.request.on_overdue = self._on_overdue
@@ -137,7 +137,7 @@ class HoldState:
 
     @property
     def must_stop(self) -> bool:
-        """Whether the hold is lost or overdue."""
+        """Whether the hold is lost, or is *overdue*: its lease was invalid for so long that `stopping` was set."""
         return self.stopping.is_set or self.lost.is_set
 
     @property
@@ -223,7 +223,7 @@ class HoldState:
         self.end_as(Phase.GIVEN_UP)
         if self.was_lost:
             self._end["how"][0] = Phase.LOST
-        else:  # after a loss, a job that has exceeded its time limit is still running
+        else:  # a lost hold keeps its promises, because a job that exceeded its time limit may still be running
             self.request.promises.clear()
         if self.request.state != OVER:
             self.loop.post(partial(self.loop.local.requests.abandon, self.request))

@@ -23,8 +23,8 @@ from coord._features.usage import misuse
 from coord._platform.threads import Waitable, wake
 from coord.errors import ClosedError, CoordError, ErrorKind, LeadershipLost, kind_of, with_kind
 
-#: Seconds without an event after which a subscription counts as quiet. One with slow events gets twice as long, which
-#: is the default grace period of a stop.
+#: Seconds without an event after which a subscription counts as quiet. After a slow wait, the limit is twice as long,
+#: which is the default grace period of a stop.
 QUIET_SECONDS = 10.0
 
 
@@ -33,15 +33,15 @@ class Iteration:
 
     def __init__(self, caller: Caller) -> None:
         self._caller = caller
-        #: The holds whose work already had to stop. The subscription belongs to their cleanup, which may wait.
+        #: The holds whose work had to stop before the subscription was opened. That work is cleaning up, and may wait.
         self._exempt = [hold for work in enclosing_works() if (hold := work.hold) and _must_stop(work, hold)]
-        #: The length of the latest wait that was slow, or 0.
+        #: The length of the latest *slow* wait, which is one that took over half of `QUIET_SECONDS`, or 0.
         self._slow_seconds = 0.0
 
     def wait(self, waits: Waitable, is_ready: Callable[[], bool], seconds: float | None) -> object:
         """Wait like `wait_for_update`. Without a timeout, also raise an error if an enclosing function must stop."""
         works = shortening_works() if seconds in (None, math.inf) else []
-        # A function that has been shown the signal is cleaning up, or has caught the error and must not spin.
+        # A function that has seen that it must stop is cleaning up, or has caught the error and must not spin.
         holds = {
             work: hold
             for work in works
@@ -74,7 +74,7 @@ class Iteration:
 
 
 def interrupt_time(started: float, signalled: float, slow_seconds: float) -> float:
-    """Return when to interrupt a wait that began at `started`, if its function has had to stop since `signalled`."""
+    """Return when to interrupt a wait that started at `started`, if its function has had to stop since `signalled`."""
     return max(started + QUIET_SECONDS * (2 if slow_seconds else 1), signalled + lost_terms.TRAPPED_SECONDS)
 
 
@@ -91,7 +91,7 @@ def latest_slow_wait(waited: float, slow_seconds: float) -> float:
 def warn_if_early(error: BaseException, name: str) -> None:
     """Warn if `error`, which has ended the function for `name`, interrupted a loop that might have ended by itself.
 
-    Nothing shows whether that loop was followed by cleanup, or whether its next event was about to arrive.
+    coord cannot know whether that loop was followed by cleanup, or whether its next event was about to arrive.
     """
     if isinstance(error, CoordError) and kind_of(error) == ErrorKind.ITERATION_STOPPED_EARLY:
         misuse.warn(

@@ -60,7 +60,6 @@ if TYPE_CHECKING:
     from coord._client.loop import Loop
 
 
-#: The longest lock-delay, in seconds.
 DELAY_SECONDS_MAX = 60.0
 #: How long a shared request waits before it checks whether it is waiting for its own caller.
 _NESTED_CHECK_SECONDS = 0.25
@@ -155,7 +154,7 @@ class Lock:
             raise ConfigurationError(
                 f"The lock name {name!r} is invalid. The prefix {ELECTION!r} is reserved for elections."
             )
-        # Most calls create a handle, so the defaults skip their checks.
+        # Handles are created very often, so default values skip the checks to save time.
         if type(permits) is not int or permits != 1:
             check_number("permits", permits, 1, commands.PERMITS_MAX)
         if type(priority) is not int or priority:
@@ -504,7 +503,7 @@ class Acquisition:
         while True:
             hold, waiter = self._new_attempt(loop, new_waiter)
             request = request_of(hold)
-            if request.notified:  # the cache has lent the hold
+            if request.notified:  # the hold came from the lock cache
                 break
             yield from send_acquire(loop, request, waiter, deadline)
             is_answered = request.notified or (yield from self._await_answer(loop, hold, waiter, deadline, is_nested))
@@ -566,7 +565,8 @@ class Acquisition:
         if not is_answered and request.take_claim():
             if (refusal := loop.local.own.refusal) is not None:
                 raise copy_error(refusal)
-            if not self._waits and request.state != WAITING:  # an unanswered recall means that the lock is taken
+            # A single try is WAITING only while a cached hold is recalled. Its timeout then means a busy lock.
+            if not self._waits and request.state != WAITING:
                 raise caller.no_answer(True, None)
             return False
         if request.outcome == REFUSED:
@@ -731,7 +731,7 @@ def labelled(lock: Lock, label: str) -> Lock:
 
 
 def optional(lock: Lock) -> Lock:
-    """Mark one of coord's own locks as one that its user can do without, and return it.
+    """Mark an internal lock as optional, because its caller can continue without it, and return the lock.
 
     While the group delays all grants, `acquire` then returns None without a wait or a warning.
     """

@@ -31,7 +31,7 @@ def guarded(caller: Caller, steps: Steps) -> Steps:
         and work.pid == os.getpid()
         and (work.kind.rejects_locks or not hold.lost.is_set)
     ]
-    # A leader that has already lost its term may need a lock for its cleanup, so only a trapped one is interrupted.
+    # A leader that has already lost its term may need a lock for its cleanup, so it is interrupted only if trapped.
     trapped = [hold for work in shortening_works() if (hold := lost_terms.trapping_hold(work, caller.loop))]
     return _run_checked(holds, trapped, steps) if holds or trapped else steps
 
@@ -54,7 +54,7 @@ def _run_checked(holds: list[WorkHold], trapped: list[WorkHold], steps: Steps) -
                 step = steps.send(result)
             except StopIteration:
                 break
-            # A wait in virtual time stays whole, so that the simulation can detect a deadlock.
+            # A wait in virtual time is not split into checks, so that the simulation can detect a deadlock.
             if type(step) is WaitStep and type(step.waiter) is Waiter:
                 result = _wait(check, step.waiter, clock() + step.seconds)
             else:

@@ -193,8 +193,8 @@ class Campaign:
     def is_answered(self, grants_by: float = -math.inf) -> bool:
         """Return whether the group has granted or queued the request, or no request is about to be sent.
 
-        A place in the queue is no answer while a new group has no epoch, or if a delay of all grants ends before the
-        time `grants_by`.
+        A queued request does not count if the group is about to grant its first locks. That is the case while a new
+        group has no epoch, or if its gate opens before the time `grants_by`.
         """
         if (term := self.term) is None:
             return not self.is_active
@@ -436,7 +436,7 @@ class Campaign:
         self._stuck.monitor(term)
 
     def _signal_work(self, term: Term, event: Event, reason: str) -> None:
-        # These come before the state, which other threads read without the condition.
+        # The moment and the reason are set first, because other threads read the state without the condition.
         self.term_ended_at = next_moment()
         term.reason = reason
         term.apply(event)
@@ -517,7 +517,7 @@ class Campaign:
         engine = term.loop.engine
         with suppress(ValueError):
             engine.own.watchers.remove(self._watcher)
-        # As in the line for the start, the token keeps the rate limit from hiding a term's end.
+        # The token makes each term's message unique, so that the log's rate limit does not hide it.
         _log.log(
             self._wording.level,
             "%s: no longer %s %r: %s (token %d)",

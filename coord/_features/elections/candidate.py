@@ -86,7 +86,7 @@ class _Call:
 
 
 class Candidate(Owner):
-    """One candidate, across the runs of its coordinator."""
+    """One candidate, across the lifetimes of its coordinator."""
 
     def __init__(
         self,
@@ -196,7 +196,7 @@ class Candidate(Owner):
         return self.resign_until_restart(cause, successor)
 
     def start_waiter(self) -> Callable[[], bool]:
-        """Return a function for any thread that starts the coordinator for `run`, even through an outage.
+        """Return a function that starts the coordinator for `run`, retrying during an outage. Any thread may call it.
 
         That function returns False if the candidate resigns or the coordinator stops first.
         """
@@ -377,7 +377,8 @@ class Candidate(Owner):
     def awaits_calls(self, term: Term) -> bool:
         if term.is_at_stop or (self.campaign.is_wanted and term.cause in (Cause.TRANSFER, Cause.PAUSE)):
             return True
-        # A failure and the end of `run` or `lead` wait only if a stand-in would have protected the calls.
+        # After a failure or the end of `run` or `lead`, the lock is kept for the calls only if `leader_only` has its
+        # own candidate. That candidate would have kept the lock for them, had it not yielded to this one.
         is_explicit = self._has_volunteered and not self.campaign.is_wanted
         return not is_explicit and any(each.stand_in is not None for each in self._others())
 
@@ -450,12 +451,12 @@ def candidates_for(caller: Caller, name: str) -> list[Candidate] | None:
 
 
 def leadership_of(candidates: list[Candidate]) -> Leadership | None:
-    """Return the current leadership of any of `candidates`, without reporting a loss."""
+    """Return the current leadership of any of `candidates`, without recording a loss."""
     return next(filter(None, (call_for(None, each.campaign.leadership) for each in candidates)), None)
 
 
 def seen_leadership(candidates: list[Candidate]) -> Leadership | None:
-    """Return `leadership_of(candidates)` for a call whose result shows the application whether it leads."""
+    """Return `leadership_of(candidates)` for a call that reveals to the application whether it leads."""
     if (leadership := leadership_of(candidates)) is None:
         # A process that has not led during a run has lost nothing, and would get the same result without a fault.
         for candidate in candidates:

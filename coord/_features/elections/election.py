@@ -271,7 +271,7 @@ class Election:
     # Internal.
 
     def _record_ended_terms(self) -> None:
-        """Report this process's terms that ended during the caller's run, because the current leader reveals them."""
+        """Record this process's terms that ended during the caller's run, as seeing the leader reveals their loss."""
         record_leader_check(self._caller, self.name)
         if current_run() is not None:
             for candidate in self._candidate, *(candidates_for(self._caller, self.name) or ()):
@@ -343,12 +343,11 @@ class Election:
 
 
 def current_leadership(election: Election) -> Leadership | None:
-    """Return the candidate's leadership, without reporting a loss."""
+    """Return the candidate's leadership, without recording a loss."""
     return leadership_of([election._candidate])
 
 
 def start_waiter(election: Election) -> Callable[[], bool]:
-    """See `Candidate.start_waiter`."""
     return election._candidate.start_waiter()
 
 

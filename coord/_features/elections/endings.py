@@ -28,7 +28,7 @@ class Happened(Flag):
     STOPPING = auto()
     #: The term left LEADING, although the application has not resigned.
     DISMISSAL = auto()
-    #: That was because of an operator's request.
+    #: The dismissal was a transfer that an operator requested.
     TRANSFER = auto()
     #: The leadership is no longer held.
     LOSS = auto()
@@ -55,7 +55,7 @@ class Form:
     is_background: bool = False
     #: The call campaigns again if the work was cut short.
     repeats: bool = False
-    #: The events after which a result, and an exception, only show that the work was cut short.
+    #: The events after which a result or an exception, respectively, only means that the work was cut short.
     voids_result: Happened = Happened.NOTHING
     voids_error: Happened = Happened.NOTHING
     #: The exceptions of background work that a loss explains.
@@ -67,7 +67,7 @@ _REQUESTED_ENDS = (ErrorKind.ITERATION_STOPPED, ErrorKind.ITERATION_STOPPED_EARL
 
 HOOK = Form(is_background=True, symptoms=_OUTAGE_ERRORS)
 SHARD = Form(is_background=True, symptoms=_OUTAGE_ERRORS)
-#: No later term repeats a cleanup that has failed.
+#: This form has no `symptoms`, because no later term repeats a cleanup that has failed.
 REVOKED_HOOK = Form(is_background=True)
 RUN = Form(
     repeats=True, voids_result=Happened.LOSS | Happened.DISMISSAL, voids_error=Happened.LOSS | Happened.DISMISSAL
@@ -119,7 +119,7 @@ def happened_in(term: Term, is_wanted: bool) -> Happened:
     happened = Happened.NOTHING
     if not term.leadership.held():
         happened |= Happened.LOSS
-    if call_for(None, term.leadership.stopping.is_set):  # this check does not show a loss to an enclosing job
+    if call_for(None, term.leadership.stopping.is_set):  # this check records no loss for an enclosing job
         happened |= Happened.STOPPING
     if (term.state is not State.LEADING or term.has_failed) and is_wanted:
         happened |= Happened.DISMISSAL

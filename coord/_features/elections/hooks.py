@@ -130,7 +130,7 @@ class Hooks:
             self._threads.popitem()[1].close()
 
     def forget_threads(self) -> None:
-        """Drop the threads of the previous run, after a fork or a restart."""
+        """Drop the threads of the previous lifetime, after a fork or a restart."""
         self._threads = {}
 
     def _submit(self, term: Term, thread: str, call: Callable[[], None]) -> None:
@@ -169,7 +169,7 @@ class Hooks:
         while progress.called < len(hooks) and not term.has_failed:
             with self._campaign.condition:
                 if not leadership.stopping.is_set() and not leadership.held():
-                    # The loop has not noticed yet. The lease may recover, so end the term to get a new one.
+                    # The loop has not noticed that the lease ran out. It may recover, so request a new term.
                     self._campaign.request_new_term(term)
                 if term.state is not State.LEADING or leadership.stopping.is_set():
                     progress.is_skipped = not progress.called
@@ -237,7 +237,7 @@ class Hooks:
 
 
 def warn_about_exit(term: Term) -> None:
-    """Report a SystemExit on the application's thread. It propagates, as it may come from a signal handler."""
+    """Warn about a SystemExit during a transfer. It still propagates, as it may come from a signal handler."""
     if term.cause is Cause.TRANSFER:
         _log.warning(
             "%s: sys.exit() ends this process during a transfer of election %r. Return to stay a candidate.",

@@ -180,7 +180,6 @@ def calls_of(leadership: Leadership) -> dict[object, int]:
 
 
 def read(info: LeaderInfo | None) -> Leader | None:
-    """Convert the internal leader info to a public `Leader`."""
     if info is None:
         return None
     return Leader(info.name, info.token, decode(info.value), info.since)
@@ -372,7 +371,7 @@ class _LeaderFeed:
         unobserve = self._view.observe(self._lock, self._on_update, self._ended)
         self._unobserve = unobserve
         if self._closed:
-            # The first report has ended the feed, before there was an `unobserve` to call.
+            # The first update has ended the feed, before there was an `unobserve` to call.
             unobserve()
 
     def end(self) -> None:

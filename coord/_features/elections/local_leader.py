@@ -84,7 +84,7 @@ def why_not_elected(
             return "the leader's lease has expired"
     elif not host.runs(holder.owner):
         return f"{shown(holder.owner)} leads, and is not running on this host"
-    # The copy on a partitioned host continues to name the old leader, so the group must confirm it.
+    # A partitioned host's copy of the state still names the old leader, so the group must confirm the hold.
     hold = HoldName(loop.engine.identity.cluster_id, name, holder.session, holder.request, holder.token, holder.shared)
     if elsewhere is None and not caller.view.is_held(hold, True, max(0.0, deadline - loop.clock())):
         return f"{shown(holder.owner)} no longer leads"

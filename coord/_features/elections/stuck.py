@@ -78,7 +78,7 @@ class StuckWork:
         self._log_stacks(term, f"did not stop within {round(waited + timeout, 2):g} s, so the lock is kept")
         return False
 
-    # -- for the ends that no caller waits for. These methods do not block.
+    # -- for terms that end while no caller waits. These methods do not block.
 
     def monitor(self, term: Term) -> None:
         """Take the `on_stuck` action unless the work stops in time after a loss or a transfer."""

@@ -16,7 +16,7 @@ from coord._features.elections.leadership import Leadership
 from coord._platform.scopes import Scope
 from coord._platform.threads import needs_caller
 
-#: The maximum duration of one limited wait, in seconds.
+#: The maximum duration of one wait with a timeout, in seconds.
 _WAIT_SECONDS_MAX = 1e6
 
 
@@ -78,7 +78,7 @@ class Cause(Enum):
     FAILURE = auto()
     #: An operator has requested a transfer.
     TRANSFER = auto()
-    #: The candidate may not campaign for now, because its process has stopped serving, or it is a stand-in.
+    #: The candidate may not campaign for now, because its process has stopped serving, or its `StandIn` is yielding.
     PAUSE = auto()
 
     @property
@@ -106,7 +106,7 @@ class Term:
         #: The threads that are running those calls, and the scope of that body.
         self.threads: list[int] = []
         self.body: Scope | None = None
-        #: The next campaign is delayed. Work can fail in any state.
+        #: Whether the work has failed, which delays the next campaign. It can fail in any state.
         self.has_failed = False
         #: When the lease ran out, if the group did not respond although this process was healthy.
         self.lapsed_at: float | None = None
@@ -128,7 +128,7 @@ class Term:
 
     @property
     def may_have_work(self) -> bool:
-        """Whether the term has started, and has yet to see its tasks and its `leader_only` calls end."""
+        """Whether the term has started, and its tasks or its `leader_only` calls may still be running."""
         return self.may_have_tasks or self.state is State.DRAINING
 
     @property

@@ -23,7 +23,7 @@ from coord._records.election_transfer import (
 )
 from coord.errors import Conflict, CoordError, OutcomeUnknown
 
-#: A leader answers from its background thread, so it needs much less time for that than for stopping its work.
+#: Seconds for a leader to accept or refuse. It responds from its background thread, without waiting for its work.
 _ANSWER_SECONDS = 10.0
 _POLL_SECONDS = 0.1
 
@@ -84,7 +84,7 @@ def transfer(store: JobStore, lookup: Lookup, name: str, to: str | None, seconds
             f"{subject} did not respond in time. The request was withdrawn, and nothing was changed. The leader may be "
             f"frozen, run coord 0.5.0 or older, or lack the permission write={TRANSFERS}. Stop that process instead."
         )
-    # The commands of one host share an owner, so only the request tells the successor from the old leader.
+    # The commands of one host share an owner, so only the request id distinguishes the successor from the old leader.
     is_reelected = result.owner == leader["owner"] and result.request != chosen["request"]
     if is_reelected or not _matches(result.owner, to or host_of(chosen["owner"])):
         raise CoordError(

@@ -16,7 +16,7 @@ from coord._records.election_transfer import ACCEPTED, REFUSED, REPLACED, REQUES
 from coord._records.names import election_lock
 from coord.errors import CoordError
 
-#: Why a leader refuses.
+#: The reasons for which a leader refuses a transfer.
 CANNOT_CAMPAIGN = "it would not campaign again, as in lead() or with --once. Stop that process instead"
 IS_STOPPING = "it is already stepping down. Wait until its work has ended"
 
@@ -113,5 +113,5 @@ class _Responder:
             done(error)
 
 
-#: By loop, because a term of the previous run may end after a restart.
+#: By loop, because a term of the previous lifetime may end after a restart.
 _RESPONDERS: CallerVar[dict[Loop, _Responder]] = CallerVar(dict, per_lifetime=True)

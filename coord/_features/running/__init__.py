@@ -1,1 +1,1 @@
-"""Records which job, leader or shard function encloses a call, and which losses that work has been shown."""
+"""Records which job, leader or shard function encloses a call, and which losses that work has seen."""

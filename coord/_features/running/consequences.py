@@ -1,4 +1,4 @@
-"""Decides what a loss means for each kind of work, once coord has shown it to the application.
+"""Decides what a loss means for each kind of work, once the application has seen it.
 
 coord cannot tell whether code has finished or has given up. It knows only whether the code could have known of a loss.
 tests/real/locks/test_seen_losses.py has the same rules as a table of calls.
@@ -13,20 +13,20 @@ from enum import Enum, auto
 class Seen(Enum):
     """A way in which the application may have learned of a loss."""
 
-    # The run of a job collects these signs, from all calls in its context.
+    # These values are recorded for the run of a job, by all calls in its context.
 
-    #: A call has shown that any lock, leadership or session is not valid, or has registered a hook for that.
+    #: The function has seen that a lock, leadership or session is not valid, or has registered a hook for losses.
     LOSS = auto()
-    #: That happened while the coordinator was stopping, which ends leaderships and shards before it waits for runs.
+    #: `LOSS` was recorded during a stop, which ends leaderships and shards before it waits for runs.
     LOSS_AT_STOP = auto()
     #: The function has a hold, an event or a callback, through which it may learn of a loss without coord's knowledge.
     WATCHER = auto()
 
-    # A hold collects these signs, from all threads.
+    # These values are recorded for a hold, by all threads.
 
-    #: A call has shown that the hold has ended, or that the coordinator is stopping.
+    #: The application has seen that the hold has ended, or that the coordinator is stopping.
     END = auto()
-    #: The thread that runs the function was shown that its work must stop. coord's own threads check for that too.
+    #: The function's own thread has seen that it must stop. Other threads do not count, as coord's threads check too.
     END_ON_OWN_THREAD = auto()
     #: The application has found `stopping` set.
     STOPPING = auto()
@@ -41,11 +41,11 @@ SeenSet = frozenset[Seen]
 
 @dataclass(frozen=True)
 class Kind:
-    """The rules of one kind of work. Each set has the signs after which its consequence applies."""
+    """The rules of one kind of work. A rule that is a set applies once any of its values has been recorded."""
 
     #: The work may have returned early, so it raises LockLost if it ends during a stop.
     voids_result_at_stop: SeenSet = frozenset()
-    #: The same applies if the lease was ever invalid during the work.
+    #: The work may have returned early, so it raises LockLost if the lease was ever invalid while it ran.
     voids_result_after_outage: SeenSet = frozenset()
     #: The work does not get a new hold in place of a lost one.
     prevents_resumption: SeenSet = frozenset()
@@ -67,12 +67,12 @@ JOB = Kind(
     prevents_resumption=frozenset({Seen.LOSS, Seen.WATCHER}),
     rejects_locks=True,
 )
-#: A leader or shard function. `coord._features.elections.endings` decides about its result, whatever it was shown.
+#: A leader or shard function. `coord._features.elections.endings` decides about its result, whatever it has seen.
 LEADER = Kind(starts_cleanup=frozenset({Seen.END_ON_OWN_THREAD, Seen.CALLBACK}), shortens_calls=True)
 #: A call of a `leader_only` function.
 LEADER_CALL = replace(LEADER, may_finish=True)
 #: The code between the acquisition and the release of a lock. A stop keeps the lock for it, but any other loss voids
-#: its result, whatever it was shown.
+#: its result, whatever it has seen.
 BLOCK = Kind(
     voids_result_at_stop=frozenset({Seen.END, Seen.STOPPING, Seen.CALLBACK, Seen.ASSIGNED_EVENT}),
     loses_hold=frozenset({Seen.STOPPING}),

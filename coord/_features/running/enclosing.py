@@ -83,9 +83,9 @@ class RunningWork:
     pid: int
     #: The function's thread, or 0 after its end. A thread that inherits the context may be running its cleanup.
     thread: int
-    #: The id of the exception that the function's caller is handling, or of None.
+    #: The `id` of the exception that was being handled when the function started, or `id(None)`.
     outer_error: int
-    #: When the function's iteration over a watch is interrupted, once it has waited for one while it had to stop.
+    #: When to interrupt the function's iteration over a watch. Set by its first wait after it was asked to stop.
     interrupt_at: float | None = None
 
     @property
@@ -156,7 +156,7 @@ def full_timeouts() -> Generator[None, None, None]:
 
 
 def call_for(run: RunLosses | None, function: Callable[[], T]) -> T:
-    """Call `function`, and send its reports to `run`. None discards them."""
+    """Call `function`, and record the losses that it sees for `run`. None discards them."""
     if current_run() is run:
         return function()
     context = copy_context()
@@ -165,7 +165,7 @@ def call_for(run: RunLosses | None, function: Callable[[], T]) -> T:
 
 
 def for_caller(function: Callable[[], T]) -> Callable[[], T]:
-    """Wrap a function that another thread will call on the caller's behalf, so that its reports reach the same run."""
+    """Wrap a function for another thread, so that the losses that it sees are recorded for the caller's run."""
     return function if (run := current_run()) is None else partial(call_for, run, function)
 
 
@@ -192,7 +192,7 @@ def shortening_works() -> list[RunningWork]:
 
 
 def current_run() -> RunLosses | None:
-    """Return the run that receives the caller's reports, which is normally that of the innermost job."""
+    """Return the run for which the caller's losses are recorded, which is normally that of the innermost job."""
     for entry in reversed(_entries.get()):
         if isinstance(entry, _RecordsFor) or (isinstance(entry, RunningWork) and entry.kind is JOB):
             return entry.run

@@ -1,6 +1,6 @@
-"""Ends the blocked calls of a leader or shard function that has not been shown the loss of its term.
+"""Ends the blocked calls of a leader or shard function that has not seen the loss of its term.
 
-Such a function is *trapped*: it cannot check `stopping` until the call returns. A function that knows of the loss, or
+Such a function is *trapped*: it cannot check `stopping` until the call returns. A function that has seen the loss, or
 handles an exception, is cleaning up, so its calls keep their timeouts. `coord._features.locks.lost_waits` ends the lock
 waits of such a function.
 """
@@ -28,14 +28,15 @@ CHECK_SECONDS = 1.0
 def is_trapped(loop: Loop | None, is_unwinding: bool = False) -> bool:
     """Return whether the current thread's call must end once it has waited for `TRAPPED_SECONDS`.
 
-    is_unwinding: an exception may be propagating through the call, as through a release, so it does not show a cleanup.
+    is_unwinding: the call may be made while an exception propagates, as a release is. The exception then does not mean
+        that the function is cleaning up.
     """
     return any(trapping_hold(work, loop, is_unwinding) for work in shortening_works())
 
 
 def wait(loop: Loop, waiter: Waiter, seconds: float, is_unwinding: bool = False) -> bool:
     """Wait like `Waiter.wait`, but time out early if the caller is trapped."""
-    # A wait in virtual time stays whole, so that the simulation can detect a deadlock.
+    # A wait in virtual time is not split into checks, so that the simulation can detect a deadlock.
     if not shortening_works() or type(waiter) is not Waiter:
         return waiter.wait(seconds)
     deadline = clock() + seconds
@@ -69,7 +70,7 @@ def trapping_hold(work: RunningWork, loop: Loop | None, is_unwinding: bool = Fal
     if (hold := _hold_on(work, loop)) is None or not hold.was_lost:
         return None
     if is_unwinding:
-        # The exception that has ended one wait must also get past the releases of the enclosing locks.
+        # While LeadershipLost propagates, the releases of the enclosing locks must not wait for their full timeouts.
         is_blocking = not _knows_of_loss(work, hold) or isinstance(sys.exc_info()[1], LeadershipLost)
     else:
         is_blocking = not _is_cleaning_up(work, hold)

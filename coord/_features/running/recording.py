@@ -1,7 +1,7 @@
-"""Records that the application is shown a loss. Each public call that can show one uses a function of this module.
+"""Records that the application has seen a loss. Each public call that can reveal a loss uses this module.
 
-A report reaches the innermost run of the caller's context. A report about a hold also reaches that hold, and the run
-that it was passed to. coord's own checks read a `HoldState`, which reports nothing.
+A loss is recorded for the innermost run of the caller's context. The loss of a hold is also recorded for that hold, and
+for the run that the hold was passed to. coord's own checks read a `HoldState`, which records nothing.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 def record_loss(moment: float = math.inf) -> None:
-    """Record that the caller is shown a loss. It is ignored if it happened at a `moment` before the run started."""
+    """Record that the caller has seen a loss, unless the loss happened at a `moment` before the run started."""
     if (run := current_run()) is not None and run.started_before(moment):
         run.record_loss()
 
@@ -28,25 +28,25 @@ def record_loss_hook() -> None:
     """Record that the caller has registered a hook for losses.
 
     The hook runs on another thread, where its call cannot be traced to the run. Registering it therefore counts as
-    being shown a loss, which matters only if the lease does become invalid.
+    having seen a loss, which matters only if the lease does become invalid.
     """
     record_loss()
 
 
 def record_state(state: str) -> None:
-    """Record that the caller is shown a session's state, or a result that follows from it."""
+    """Record that the caller has seen a session's state, or a result that follows from it."""
     if state != VALID:
         record_loss()
 
 
 def record_session_id(loop: Loop, session: int) -> None:
-    """Record that the caller is shown the id of a coordinator's session."""
+    """Record that the caller has seen the id of a coordinator's session."""
     if (run := current_run()) is not None and run.is_replaced_by(loop, session):
         run.record_loss()
 
 
 def record_skip(loop: Loop | None) -> None:
-    """Record that a call was skipped because it did not get its lock. That shows a loss unless the session is valid."""
+    """Record that a call was skipped because it did not get its lock. With an invalid session, that is a loss."""
     if loop is not None and loop.running:
         record_state(loop.local.own.lease.state(loop.clock()))
 
@@ -58,7 +58,7 @@ def record_watching() -> None:
 
 
 def record_invalid(hold: WorkHold) -> None:
-    """Record that the caller is shown that `hold` is not valid. That is not a loss if the application released it."""
+    """Record that the caller has seen that `hold` is not valid. That is not a loss if the application released it."""
     _mark_invalid(hold)
     if hold.lost.is_set or not hold.has_ended or hold.was_lost:
         record_loss()
@@ -88,7 +88,7 @@ def record_leader_check(caller: object, election: str) -> None:
 
 
 def _mark_invalid(hold: WorkHold) -> None:
-    if hold.was_granted and not hold.is_held():  # a late renewal is reported too
+    if hold.was_granted and not hold.is_held():  # includes a lease that has run out but may recover
         hold.losses.threads.add(threading.get_ident())
     if hold.has_ended:
         hold.losses.seen.add(Seen.END)

@@ -1,6 +1,6 @@
-"""The signs of a loss that one hold, or one run of a job, has collected.
+"""Stores the `Seen` values that have been recorded for one hold, or for one run of a job.
 
-The signs are kept in sets, to which threads and signal handlers can add without a mutex.
+The values are kept in sets, to which threads and signal handlers can add without a mutex.
 """
 
 from __future__ import annotations
@@ -21,23 +21,23 @@ next_moment: Callable[[], int] = partial(next, itertools.count())
 
 
 class HoldLosses:
-    """What one hold has shown of its loss, on any thread."""
+    """The ways in which the application has seen the loss of one hold, on any thread."""
 
     #: The run of the job that the hold was passed to.
     run: RunLosses | None = None
 
     def __init__(self) -> None:
         self.seen: set[Seen] = set()
-        #: The ids of the threads that have been shown that the work under the hold must stop.
+        #: The ids of the threads that have seen that the work under the hold must stop.
         self.threads: set[int] = set()
 
     def seen_by(self, thread: int) -> set[Seen]:
-        """Return the signs of a function that runs on `thread`."""
+        """Return the `Seen` values that apply to a function that runs on `thread`."""
         return self.seen | {Seen.END_ON_OWN_THREAD} if thread in self.threads else self.seen
 
 
 class RunLosses:
-    """The losses that one run was shown. It does not refer to the coordinator, as a context may outlive the run."""
+    """The losses that one run has seen. It does not refer to the coordinator, as a context may outlive the run."""
 
     def __init__(self, loop: Loop, lease: Lease, is_stopping: Callable[[], bool], *, takes_hold: bool) -> None:
         self._is_stopping = is_stopping
@@ -46,11 +46,10 @@ class RunLosses:
         self._started_at = loop.clock()
         self._moment = next_moment()
         self.has_returned = False
-        # A function that has its hold may learn of the end of its session from a rejected token.
+        # A function that takes a `hold` argument may learn of the end of its session from a rejected token.
         self._seen = {Seen.WATCHER} if takes_hold else set()
 
     def record_loss(self) -> None:
-        """Record that the function was shown a loss."""
         if not self.has_returned:
             self._seen.add(Seen.LOSS)
             if self._is_stopping():
@@ -61,7 +60,7 @@ class RunLosses:
             self._seen.add(Seen.WATCHER)
 
     def close(self) -> None:
-        """Ignore further reports, because the function has ended."""
+        """Stop recording, because the function has ended."""
         self.has_returned = True
 
     def started_before(self, moment: float) -> bool:
@@ -77,7 +76,7 @@ class RunLosses:
         return not self._seen & JOB.prevents_resumption
 
     def may_have_seen(self, moment: int) -> bool:
-        """Return whether the function was shown a loss, which may be the one that happened at `moment`."""
+        """Return whether the function has seen a loss, which may be the one that happened at `moment`."""
         return Seen.LOSS in self._seen and self.started_before(moment)
 
     def may_be_unfinished(self, now: float) -> bool:
@@ -88,10 +87,10 @@ class RunLosses:
         return bool(self._seen & JOB.voids_result_at_stop)
 
     def await_verdict(self, loop: Loop) -> None:
-        """If the function was shown a loss, block until the lease has been renewed or has run out.
+        """If the function has seen a loss, block until the lease has been renewed or has run out.
 
-        A function may return at the first sign of an outage, while its lease is still valid. A success that was sent
-        then would be applied after the outage.
+        A function may return as soon as an outage starts, while its lease is still valid. A success that was sent at
+        that time would be applied after the outage.
         """
         returned_at = loop.clock()
 

@@ -2,7 +2,7 @@
 
 `draining` (DRAINING) is the first step of an exit. `finish` (FINISHING) precedes the application's teardown, and is
 called by plugins and by the exit. `finish_for_stop` (FINISHING, then CLOSING) is the first half of every `stop`.
-Each step waits for jobs, leader hooks and shard functions. Only the last one ends the open blocks of locks.
+Each step waits for jobs, leader hooks and shard functions. Only `finish_for_stop` ends the open blocks of locks.
 """
 
 from __future__ import annotations

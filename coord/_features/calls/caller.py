@@ -37,13 +37,10 @@ T = TypeVar("T")
 
 
 class Registration(Protocol):
-    """A handle or callback that keeps per-run state. A run lasts from the coordinator's start until it stops.
-
-    A `coord.open` handle starts a new run in each forked child and after each restart.
-    """
+    """A handle or callback that keeps state for one lifetime of its coordinator. A restart or a fork starts another."""
 
     def _carry_over(self, forked: bool) -> None:
-        """Drop the state of the previous run, and pass any work that must resume to `Caller.when_started`.
+        """Drop the state of the previous lifetime, and pass any work that must resume to `Caller.when_started`.
 
         forked: true in a child's fork hook, and false after a stop. In the fork hook, locks of other threads may be
             held forever, so the method must not block or call the application.
@@ -70,7 +67,7 @@ class Jobs:
     """The running jobs of one coordinator, for which a stop waits."""
 
     def __init__(self) -> None:
-        #: Guards the other attributes. A stop starts under it too, so that each run is either awaited or rejected.
+        #: Guards the other attributes. A stop starts while holding it, so each run is either awaited or rejected.
         self.condition = InterruptSafeCondition()
         #: The ids of the threads that are running jobs, by run.
         self.threads: dict[object, int] = {}
@@ -119,7 +116,7 @@ class Caller:
         self.lifecycle = Lifecycle(self)
         self._registrations: forks.WeakOrderedSet[Registration] = forks.WeakOrderedSet()
         self._kept: set[Registration] = set()
-        #: The values of each `CallerVar` that is not per run.
+        #: The values of each `CallerVar` that outlasts a lifetime.
         self._lasting_values: dict[object, Any] = {}
         self.serving = Serving()
         #: The application has declared a schedule, a leader hook or a shard function.
@@ -137,7 +134,7 @@ class Caller:
             self._kept.add(registration)
 
     def reset_lifetime(self, forked: bool) -> None:
-        """Reset to the unstarted state after a stop or fork, and carry the registrations over to the next run."""
+        """Reset to the unstarted state after a stop or fork, and carry the registrations over to the next lifetime."""
         registrations = self._registrations.all()
         self._reset()
         for registration in registrations:
@@ -158,7 +155,7 @@ class Caller:
         self._waiting_for_start: deque[tuple[Callable[[Loop], None], str, bool]] = deque()
         self.serving.reset()
         self.jobs = Jobs()
-        #: The values of each `CallerVar` that is per run.
+        #: The values of each `CallerVar` that is reset for each lifetime.
         self._lifetime_values: dict[object, Any] = {}
 
     def when_started(self, act: Callable[[Loop], None], activity: str = "", *, served: bool = False) -> None:
@@ -174,7 +171,7 @@ class Caller:
             return
         self._waiting_for_start.append((act, activity, served))
         if self.has_started:
-            self._call_waiting()  # another thread has started it meanwhile
+            self._call_waiting()  # another thread has started the coordinator meanwhile
             return
         self.lifecycle.attach_soon()
         if served:
@@ -188,7 +185,7 @@ class Caller:
                     self._waiting_for_start.remove(waiting)
 
     def _check_started(self) -> None:
-        """Handle background work whose coordinator the application has neither started nor used."""
+        """Start the coordinator, check again later or warn, if it has background work but was never started or used."""
         work = self.activities(served=True)
         serving = self.serving
         if not work or serving.test_kit or not self.lifecycle.is_idle:
@@ -212,7 +209,7 @@ class Caller:
 
     @property
     def has_started(self) -> bool:
-        """Whether the current run has a loop that calls can use without waiting. That loop may have ended."""
+        """Whether the current lifetime has a loop that calls can use without waiting. That loop may have ended."""
         return self.loop is not None and not self.lifecycle.start_pending
 
     @property
@@ -223,7 +220,6 @@ class Caller:
 
     @property
     def is_ending_work(self) -> bool:
-        """See `StopState.is_ending_work`."""
         return (loop := self.loop) is not None and loop.stop_state.is_ending_work
 
     @property
@@ -291,7 +287,7 @@ class Caller:
     def _call_waiting(self) -> None:
         loop = self.running_loop()
         while self._waiting_for_start:
-            with suppress(IndexError):  # another thread has taken the last one
+            with suppress(IndexError):  # another thread has taken the last function
                 self._waiting_for_start.popleft()[0](loop)
 
     def running_loop(self) -> Loop:
@@ -329,7 +325,6 @@ class Caller:
         )
 
     def require(self, feature: Feature) -> None:
-        """Raise Unsupported if the backend lacks `feature`."""
         if feature in self.unsupported:
             raise Unsupported(self.unsupported[feature])
 
@@ -448,7 +443,7 @@ class Caller:
     def confirm_reads(self, timeout: float | None) -> None:
         """Wait until the local state includes every write that was committed before this call."""
         loop = self.running_loop()
-        # A leader's lease makes most of these reads immediate, so they skip even the generator.
+        # A leader's lease makes most of these reads immediate, so check it before creating the generator.
         if loop.clock() >= loop.engine.reads_until:
             steps.run(steps.confirm_reads(self, loop, timeout, loop.waiter))
 

@@ -62,12 +62,12 @@ class _Memory:
         #: in flight during the notice is therefore stored where no reader finds it.
         self.answers: dict[str, dict[_Variant, QueryResponse]] = {}
         self.bytes = 0
-        #: Has one item unless a thread is processing notices.
+        #: A lock that never blocks. A thread removes the only item while it processes notices.
         self.permit = deque([None])
 
 
 class LocalReads:
-    """The remembered answers of one client. Any thread may read. Only a worker on its member's host has any."""
+    """The remembered answers of one client. Any thread may read. Only a worker on its member's host keeps answers."""
 
     def __init__(self, loop: Loop) -> None:
         self._loop = loop
@@ -79,7 +79,7 @@ class LocalReads:
         self._green_reads = itertools.count(1) if is_gevent_patched() else None
 
     def begin(self, remote: Remote) -> None:
-        """Called once, on the loop's thread."""
+        """Forget all answers when the member changes or the loop ends. Called once, on the loop's thread."""
         remote.member_changed = self.reset
         self._loop.at_end.append(self.reset)
 
@@ -96,7 +96,7 @@ class LocalReads:
             return None
         if memory.connection.has_input() and not self._catch_up(memory):
             return None
-        # Only a lookup after the check is valid.
+        # Look `text` up again, because a notice may have removed its answers since the first lookup.
         answers = memory.answers.get(text)
         return answers.get(variant) if answers else None
 
@@ -112,7 +112,7 @@ class LocalReads:
                     memory.bytes += size
                     answers[variant] = answer
                 return answer
-            # A member of an earlier release has taken over in the meantime.
+            # A member of an earlier release, which cannot track queries, has taken over. Send an ordinary query.
         if len(self._recent) >= SUBJECTS_MAX:
             self._recent.clear()
         self._recent.add(text)
@@ -130,7 +130,7 @@ class LocalReads:
         return memory if memory is self._memory and memory is not None and memory.state is _State.ACTIVE else None
 
     def _catch_up(self, memory: _Memory) -> bool:
-        """Process the notices, unless another thread is doing so. Return whether none remains."""
+        """Process the notices, unless another thread is doing so. Return whether all have been processed."""
         try:
             try:
                 memory.permit.pop()

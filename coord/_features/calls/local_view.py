@@ -47,10 +47,7 @@ _LARGE_WATCH_KEYS, _PRESENT_TRIES = 2000, 3
 
 
 class _ConfigOnFirstRead:
-    """A placeholder for `LocalView.config` that makes the first read wait for the group.
-
-    The placeholder is then replaced with the member's local copy of the config map.
-    """
+    """A placeholder for `LocalView.config` that makes the first read wait for the group."""
 
     def __get__(self, view: LocalView, kind: type[LocalView]) -> ConfigReader:
         return view._first_copy(view._caller.deadline(view._loop, None))
@@ -65,7 +62,7 @@ class LocalView(ABC):
         self._loop = loop
         self._empty_warning = WarnOnce()
 
-    #: Replaced by the local copy itself, so that plain reads have no overhead.
+    #: The first read replaces this with the local copy of the config map, so that plain reads have no overhead.
     config = _ConfigOnFirstRead()
 
     @property
@@ -130,7 +127,7 @@ class LocalView(ABC):
                 return store
             with suppress(CoordError):
                 loop.when(lambda: self.is_ready() or None, min(deadline, loop.clock() + FIRST_COPY_SECONDS))
-                # The first read may come long after a healthy start. A later outage has its own message.
+                # Warn only if the copy was never up to date. An outage after a healthy start is logged elsewhere.
                 if self.age() == float("inf"):
                     why = "no majority has been reachable" if self.lacks_majority() else "this copy has not caught up"
                     _log.warning("%s: %s since startup, so reads may be stale", loop.name, why)

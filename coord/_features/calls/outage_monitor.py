@@ -17,7 +17,7 @@ _log = Log("coord.session")
 
 #: Seconds for which the group may be unavailable without a warning. An election or a takeover is shorter.
 OUTAGE_SECONDS = 4.0
-#: The same before the first session, while the other members may still be starting.
+#: Replaces `OUTAGE_SECONDS` before the first session, while the other members may still be starting.
 _STARTUP_SECONDS = 30.0
 
 
@@ -32,7 +32,7 @@ class OutageMonitor:
         #: The last session that an operator has ended. The group ignores its renewals, which looks like an outage.
         self._ended_session: int | None = None
         self._is_peeking = False
-        #: Counted from the first check that fails, so that a pause of this process does not look like an outage.
+        #: When a check first failed. An outage starts then, so that a pause of this process does not look like one.
         self._since = math.inf
 
     def __call__(self) -> None:
@@ -43,7 +43,7 @@ class OutageMonitor:
             return
         if own.is_valid and view.is_ready():
             if now >= own.beat_by and own.outage.has_started:
-                return  # a new session is no recovery, because it will not be renewed either
+                return  # `session.beat()` is still overdue, so the new session will not be renewed either
             self._tolerated = OUTAGE_SECONDS
             self._since = math.inf
             own.outage.end(loop.name)
@@ -57,7 +57,7 @@ class OutageMonitor:
         self._since = min(self._since, now)
         missed_beat = "the application has missed session.beat(), or its health check fails"
         cause = missed_beat if now >= own.beat_by else view.why_no_answer()
-        # A recovery passes through other causes, which are not worth a line.
+        # The cause changes briefly during a recovery, so a further cause is logged only if two checks in a row find it.
         is_stable = kind_of(cause) == kind_of(self._cause)
         self._cause = cause
         if (is_stable or not own.outage.has_started) and now - self._since >= self._tolerated:

@@ -94,7 +94,7 @@ _log = Log("coord.config")
 _RANGE_TRIES = 10
 #: The maximum delay between attempts to reach the leader, in seconds.
 _RETRY_SECONDS = 0.1
-#: `peek` reads up to this many rows of a range to save one query.
+#: `peek` reads a range instead of single keys if that costs fewer than this many rows for each query that it saves.
 _ROWS_PER_QUERY = 6
 
 
@@ -115,7 +115,7 @@ class RemoteView(ConsensusView):
         caller.inline_write = inline_write
         self.caches = Caches(caches, loop.post)
         self.local_reads = LocalReads(loop)
-        #: Like `LocalReads.find`, for callers that skip the bookkeeping of `caches`.
+        #: Like `LocalReads.find`, but finds nothing if there are `caches`, which must record each read.
         self.remembered: Callable[[str], QueryResponse | None] = _nothing if caches else self.local_reads.find
         self.config: ConfigReader = RemoteReader(self, None)
         #: The number of rows in the last range that `peek` has read.
@@ -157,7 +157,7 @@ class RemoteView(ConsensusView):
         """
         caller, loop = self._caller, self._loop
         if os.getpid() != caller.pid:
-            caller.running_loop()  # which raises ForkedError
+            caller.running_loop()  # raises ForkedError
         loop.check()
         remote = self.remote
         _check_arguments(arguments)
@@ -268,8 +268,8 @@ class RemoteView(ConsensusView):
             if error is not None:
                 waiter.done(error)
                 return
-            # Earlier changes may have no event, so plain reads must include them. `seen` does after this loop
-            # iteration.
+            # The watch may have no event for earlier changes, so plain reads must include them. `doubt` is deferred,
+            # because `remote.seen` includes those changes only at the end of this loop iteration.
             self.remote.defer(self.caches.doubt)
             self.remote.defer(waiter.done, None)
 

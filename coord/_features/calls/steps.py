@@ -105,7 +105,7 @@ def write(
         try:
             proposal = (loop.propose if inline is None else loop.begin)(maker, arguments, waiter.done, 0.0)
             if proposal is None:
-                is_full, inline = True, None  # the loop sends it
+                is_full, inline = True, None  # a write that had to wait is never sent inline
                 proposal = yield partial(propose_until, loop, maker, arguments, waiter.done, deadline)
                 if proposal is None:
                     raise caller.queue_full()
@@ -123,7 +123,7 @@ def write(
             elif not is_full:
                 _withdraw_unreturned(loop, waiter.done)
             raise
-        reply = reply or waiter.answer  # it may have come just after the timeout
+        reply = reply or waiter.answer  # the reply may have come just after the timeout
         if reply is None or reply is EXPIRED or reply is WITHDRAWN:
             raise caller.no_answer(unsent or reply is WITHDRAWN, timeout)
         if isinstance(reply, CoordError):
@@ -149,7 +149,10 @@ def propose_until(
 
 
 def _withdraw_unreturned(loop: Loop, done: Callable[[Any], None]) -> None:
-    """End a proposal whose creation a signal handler interrupted. Its open number would soon block all writes."""
+    """End a proposal whose creation a signal handler interrupted.
+
+    Its sequence number would otherwise hold back the low-water mark, which would soon block all writes.
+    """
     for proposal in loop.engine.numbering.made_for(done):
         loop.stop_waiting(proposal)
 

@@ -10,7 +10,7 @@ from coord._platform.logs import Log
 
 _log = Log("coord.jobs")
 
-#: The `next_moment` and the election of the latest transfer away from this coordinator.
+#: The latest transfer away from this coordinator: when it happened (see `next_moment`), and the election's name.
 _LATEST: CallerVar[deque[tuple[int, str]]] = CallerVar(lambda: deque(maxlen=1), per_lifetime=True)
 
 

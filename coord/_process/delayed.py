@@ -23,16 +23,16 @@ def call_later(
     single-threaded process.
 
     not_while: postpones the call for as long as it returns true.
-    if_skipped: a warning for a call that is impossible, because gevent was imported and applied its patches meanwhile.
+    if_skipped: the warning to log if the call is skipped, because gevent was imported and patched threads meanwhile.
     """
     if forks.is_about_to_exec():
         return
     call = green_threads.on_this_hub(function)
-    sleep = time.sleep  # the patches would replace it
+    sleep = time.sleep  # gevent's patches would replace `time.sleep`
 
     def wait_and_call() -> None:
         sleep(seconds)
-        # If the patches arrived during the call, it would start greenlets that die with this thread.
+        # If gevent patched the process during the call, `function` would start greenlets that die with this thread.
         while not_while() or (green_threads.may_patch_later() and gunicorn.has_loaded() is False):
             sleep(_POLL_SECONDS)
         if not call() and if_skipped:

@@ -14,7 +14,8 @@ import threading
 import time
 from collections.abc import Callable
 
-# This module registers its hook on import, and hooks run in reverse order. An import during the exit would fail.
+# `thread_pools` registers its exit hook on import. Hooks run in reverse order, so import it before coord registers its
+# own hook. An import during the exit would fail.
 from concurrent.futures import thread as thread_pools
 from contextlib import suppress
 from typing import Any
@@ -64,7 +65,7 @@ def has_children() -> bool:
         return False
     try:
         alive = [child for child in multiprocessing.active_children() if child.is_alive()]
-    except (AssertionError, ValueError):  # inherited through `os.fork`, or closed by another thread
+    except (AssertionError, ValueError):  # a child was inherited through `os.fork`, or closed by another thread
         return False
     return not all(child.daemon for child in alive)
 
@@ -85,7 +86,7 @@ def has_application_ended() -> bool:
     while threads := application_threads():
         states = set(map(_is_idle_executor, threads))
         is_idle = states == {True}
-        if is_idle and was_idle:  # twice, because a thread that has just been woken still looks idle
+        if is_idle and was_idle:  # check twice, because a thread that has just been woken still looks idle
             break
         if None in states or (not is_idle and clock() >= deadline):
             return False

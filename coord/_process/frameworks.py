@@ -1,8 +1,8 @@
 """Recognizes the processes of a framework that are not long-lived workers, and the end of a worker's startup.
 
-The roles exist for `coord.open`, which serves in every process that has none. They never keep a plugin from serving in
-a process that handles real requests. Support another framework with a plugin in `coord.contrib`, through its documented
-hooks.
+The roles exist for `coord.open`, which serves in every process without a role. A role never keeps a plugin from serving
+in a process that handles real requests. Support another framework with a plugin in `coord.contrib`, through the
+framework's documented hooks.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ _DJANGO_COMMANDS = frozenset(
 )
 _FLASK_COMMANDS = "shell", "routes"
 _TEST_RUNNERS = ("unittest", "nose2", "nosetests", "_jb_unittest_runner.py")
-#: An application may have one of these names too, so they do not overrule a real request.
+#: An application may have one of these names too, so such a process still serves once it handles a real request.
 _POSSIBLE_TEST_RUNNERS = ("trial", "green", "behave", "ward")
 
 SINGLE_JOB = Role("child", "it runs a single RQ job")
@@ -69,7 +69,7 @@ def is_test_run() -> bool:
 
 
 def _has_django_test_environment() -> bool:
-    # Django documents that its test environment creates the outbox. So does the locmem email backend in a server.
+    # Django's test environment creates the outbox, as documented. The locmem email backend does too, even in a server.
     return hasattr(sys.modules.get("django.core.mail"), "outbox") and "django.test.runner" in sys.modules
 
 
@@ -110,12 +110,12 @@ def _task_child() -> Role | None:
     for name in ("multiprocessing.process", "billiard.process"):
         if (process := imported(name)) is not None and _target_module(process.current_process()) in _POOLS:
             return Role("child", "it is a pool process")
-    # A spawned child learns what it is for only after it has imported the main module. A fork server never does.
+    # A spawned child receives its target only after it has imported the main module. A fork server never gets one.
     if (process := imported("multiprocessing.process")) is not None and process.parent_process() is None:
         main = getattr(sys.modules.get("__main__"), "__name__", "")
         if main == "__mp_main__" or _is_importing_main(process.current_process()):
             return Role("supervisor", "multiprocessing has only imported the main module in it")
-    # RQ sets the variable in the parent too.
+    # RQ sets RQ_JOB_ID in the parent too. `is_horse` is true only in the child that runs the job.
     if "RQ_JOB_ID" in os.environ and any(worker.is_horse for worker in instances("rq.worker", "BaseWorker")):
         return SINGLE_JOB
     return None
@@ -156,7 +156,7 @@ _flask_commands: dict[int, tuple[str, bool]] = {}
 
 
 def flask_command() -> str:
-    """Return the subcommand of `flask` that loads the application, "flask" for one of its own, or else "".
+    """Return the subcommand of `flask` that loads the application, "flask" for a custom command, or else "".
 
     click reports this only on the main thread, so other threads get the result of the latest call there.
     """
@@ -187,5 +187,5 @@ def _is_reloaded_child() -> bool:
 
 
 def _runs_werkzeug_reloader() -> bool:
-    """Return whether Werkzeug's reloader has started in this process. It is the only part that handles SIGTERM."""
+    """Return whether Werkzeug's reloader has started in this process. No other part of Werkzeug handles SIGTERM."""
     return str(getattr(signal.getsignal(signal.SIGTERM), "__module__", "")).startswith("werkzeug.")

@@ -40,7 +40,7 @@ def master_reason() -> str:
     for arbiter in instances("gunicorn.arbiter", "Arbiter") if is_host() and _worker() is None else ():
         # The arbiter has no `pid` while it preloads the application.
         if getattr(arbiter, "pid", os.getpid()) == os.getpid():
-            # The reasons differ so that a fallback during a slow preload ends when the workers start.
+            # A master may serve as a fallback during a slow preload. The change of reason ends that fallback.
             has_workers = getattr(arbiter, "WORKERS", True)
             return "it is gunicorn's master" if has_workers else _PRELOADING
     return ""
@@ -116,6 +116,6 @@ def recycling_postponed(seconds: float) -> Iterator[bool]:
                 _runs.remove(run)
             worker.max_requests -= sys.maxsize
             if worker.alive and worker.nr >= worker.max_requests:
-                # It takes no more runs, and gunicorn would notice the limit only at the next request.
+                # The worker admits no more runs, and gunicorn would notice the limit only at the next request.
                 worker.log.info("Autorestarting worker after its scheduled jobs have finished.")
                 os.kill(os.getpid(), signal.SIGTERM)

@@ -65,7 +65,7 @@ class Stoppable(Protocol):
 
 
 _started: WeakOrderedSet[Stoppable] = WeakOrderedSet()
-#: The objects that get `stop_limits.LEAVE_SECONDS`.
+#: The objects that may have to leave an elastic group, and so get `stop_limits.LEAVE_SECONDS` to stop.
 _leaving: WeakOrderedSet[Stoppable] = WeakOrderedSet()
 #: The process that registered the hook. A forked child inherits the hook, and must not stop its parent's objects.
 _pid = 0
@@ -179,7 +179,7 @@ def _warn_if_exit_aborts() -> None:
 
 
 def _hook_into_child_exit() -> None:
-    """Cover the children of `multiprocessing` and Celery, which end with `os._exit` and so skip `atexit`."""
+    """Install exit hooks in a child of `multiprocessing` or Celery, which ends with `os._exit` and skips `atexit`."""
     # `is_multiprocessing_child` would miss an orphan, and the child of a fork server.
     if (process := imported("multiprocessing.process")) and process.parent_process():
         exit_threads.at_multiprocessing_exit(_on_main_ended, _BEFORE_FINALIZERS)
@@ -284,7 +284,7 @@ def _finish_all() -> float:
 
 
 def _stop_after_children() -> None:
-    """Stop all objects. A child process may work under their locks, and the handler that joins it may run later."""
+    """Stop all objects once `multiprocessing` has joined the child processes, which may work under their locks."""
     if not (exit_threads.has_children() and exit_threads.at_multiprocessing_exit(_stop_all, _AFTER_CHILDREN)):
         _stop_all()
 

@@ -22,7 +22,7 @@ _log = Log("coord.host")
 
 
 class _StoppedWhileUnavailable(ClosedError, Unavailable):
-    """Programs written for 0.4.0 catch Unavailable, because a stop did not end a start's wait for the group."""
+    """Programs written for 0.4.0 catch Unavailable, because there a stopped start kept waiting for the group."""
 
 
 class Startup:

@@ -27,7 +27,7 @@ WITHDRAW_SECONDS = 2.0
 CLIENTS_SECONDS = 2.0
 IDLE_CLIENT_SECONDS = 0.1
 #: The member's process waits this long for the host's other processes to start their stops. A server signals its
-#: workers at about the same time, so this spares the member a restart in each of them.
+#: workers at about the same time, and without the wait each of them would take the member over in turn.
 LINGER_SECONDS = 1.0
 #: A member abandons its final snapshot after this long.
 SNAPSHOT_SECONDS = 0.25
@@ -44,7 +44,7 @@ CHILDREN_SECONDS = 30.0
 
 #: The share of the grace period for `leader_only` calls. The application's teardown and the open blocks need the rest.
 _CALLS_SHARE = 0.5
-#: The share of the lock-delay that work gets in a partition. `leader_only` promises its calls as long at a stop.
+#: The share of the lock-delay that a `leader_only` call gets at a stop. It gets the same time in a partition.
 _DELAY_SHARE = 0.5
 #: The share of the time for closing that is kept for leaving an elastic group, because an unresponsive group could
 #: otherwise use up all of that time.
@@ -126,7 +126,7 @@ def for_demotion(timeout: float) -> float:
 
 
 def kept_for_final_step(timeout: float) -> float:
-    """Return the time that a member keeps while it waits for programs of `coord lock run`, or leaves its group."""
+    """Return the time reserved for a member's stop, after it has waited for `coord lock run` or left its group."""
     return min(FINAL_SECONDS, timeout * _FINAL_SHARE)
 
 

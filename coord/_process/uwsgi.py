@@ -34,7 +34,7 @@ def is_worker() -> bool:
 def has_loaded() -> bool | None:
     """Return whether this worker has loaded the application, or None if that is unknown.
 
-    uWSGI runs a `--wsgi-file` without importing it.
+    The imports in progress cannot reveal this, because uWSGI runs a `--wsgi-file` without importing it.
     """
     with suppress(AttributeError, LookupError):
         if _is_first_process():
@@ -125,7 +125,7 @@ def after_fork(function: Callable[[], None]) -> None:
     api = _api()
     # The first import of uwsgidecorators replaces the hooks. Import it now, and restore those of the application.
     own = {name: value for name, value in vars(api).items() if callable(value)}
-    with suppress(Exception):  # it is optional, and refuses to load without --master
+    with suppress(Exception):  # the module is optional, and refuses to load without --master
         import uwsgidecorators  # noqa: F401
     vars(api).update(own)
     previous = getattr(api, "post_fork_hook", lambda: None)

@@ -1,6 +1,6 @@
 """Decides whether a process serves, which means that it runs schedules, leader hooks and shard functions.
 
-This module reads nothing. docs/reference/processes.md has the rules of `decide` as a table, in the same order.
+The functions here are pure. docs/reference/processes.md has the rules of `decide` as a table, in the same order.
 
 A wrong guess about which process should run background work is silent, so a handle from `from_env` serves only on
 request.
@@ -61,8 +61,8 @@ class Decision(NamedTuple):
     serves: bool
     #: A clause for log messages.
     reason: str
-    #: Set if the process serves after all when no other process does. Earlier releases let every process serve, so a
-    #: program may have declared its work only there.
+    #: The kind of this process, if it serves after all when no other process does. Earlier releases let every process
+    #: serve, so a program may have declared its work only in such a process.
     fallback: Kind | None = None
     #: If the process does not serve, what would change that. It completes "If this process should run the work, ...".
     advice: str = ""

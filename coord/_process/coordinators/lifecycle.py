@@ -1,7 +1,7 @@
 """Decides when a coordinator runs.
 
-A run lasts from a start to a stop, in one process. A `Node` or a `Client` has only one. A handle from `coord.open` or
-`coord.from_env` is restartable: it may also start on first use, after a stop, and in a forked child.
+A lifetime lasts from a start to a stop, in one process. A `Node` or a `Client` has only one. A handle from `coord.open`
+or `coord.from_env` is restartable: it may also start on first use, after a stop, and in a forked child.
 
      NEW ------------ start ------------+
       |                                 v
@@ -17,7 +17,7 @@ call `reopen`. A `Node` or `Client` is never `WAITING`, and cannot start again o
 fails after creating the loop leaves it `STOPPED`.
 
 A fork changes nothing in the parent. In the child, `Lifecycle.continue_in_child` chooses the state, and
-`Caller.reset_lifetime` carries watches and background work over to the next run.
+`Caller.reset_lifetime` carries watches and background work over to the next lifetime.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ class State(IntEnum):
     RUNNING = auto()
     #: `stop` has been called, and may still be waiting for running work.
     STOPPED = auto()
-    #: The run belongs to the parent process, and calls raise ForkedError.
+    #: The lifetime belongs to the parent process, and calls raise ForkedError.
     FORKED = auto()
 
 
@@ -74,21 +74,21 @@ _ON_STOP = {
     State.STARTING: State.ABORTING,
     State.RUNNING: State.STOPPED,
 }
-#: In a child that gets runs of its own. The thread of a start in progress does not exist there.
+#: The transitions in a forked child that gets its own lifetimes. The thread of a pending start does not exist there.
 _ON_FORK = {State.STARTING: State.WAITING, State.ABORTING: State.STOPPED, State.RUNNING: State.WAITING}
 
 
 class Lifetimes(Protocol):
-    """The part of a backend that starts and stops each run of a coordinator."""
+    """The part of a backend that starts and stops each lifetime of a coordinator."""
 
     def begin_lifetime(self, timeout: float) -> None:
-        """Start a run, and call `Caller.started`. If startup fails, leave nothing running."""
+        """Start a lifetime, and call `Caller.started`. If startup fails, leave nothing running."""
 
     def end_lifetime(self, timeout: float | None) -> None:
-        """Stop the current run, if there is one. Idempotent."""
+        """End the current lifetime, if there is one. Idempotent."""
 
     def forget_lifetime(self, forked: bool) -> None:
-        """Drop the state of the previous run, and take a new identity. Only a restartable coordinator needs this."""
+        """Drop the previous lifetime's state, and take a new identity. Only a restartable coordinator needs this."""
         return None
 
     def has_logged(self, error: Exception) -> bool:
@@ -97,7 +97,7 @@ class Lifetimes(Protocol):
 
 
 class _Caller(forks.ForkAware, Protocol):
-    """The part of `coord._features.calls.caller.Caller` that has the state of the current run."""
+    """The part of `coord._features.calls.caller.Caller` that has the state of the current lifetime."""
 
     name: str
     pid: int
@@ -132,12 +132,12 @@ class Lifecycle:
         #: One item for each call of `stop` in progress.
         self._stops: list[None] = []
         self._stop_ended = Bell()
-        #: The lock for starts, which its first user creates: gevent may patch `threading` after a fork.
+        #: The lock for starts. It is created on first use, because gevent may patch `threading` after a fork.
         self._locks: dict[str, threading.RLock] = {}
         self._threads = StartThreads(self, self._stop_ended)
 
     def make_restartable(self, *, lazy: bool, attach: bool, timeout: float = _ATTEMPT_SECONDS) -> None:
-        """Allow several runs.
+        """Allow several lifetimes.
 
         lazy: start the coordinator on first use.
         attach: keep a running coordinator running in forked children.
@@ -189,7 +189,7 @@ class Lifecycle:
         if self.is_restartable:
             self._start_or_restart(timeout)
         elif caller.loop is None:
-            # It has had no run yet, although it may have been stopped, or created before a fork.
+            # The coordinator has had no lifetime yet, although it may have been stopped, or created before a fork.
             caller.pid = os.getpid()
             self.state = State.NEW
             self._begin(State.NEW, timeout)
@@ -294,7 +294,7 @@ class Lifecycle:
             raise Unavailable(f"Another call is still starting {self.name!r} after {timeout:g} s. Retry later.")
 
     def _begin(self, origin: State, timeout: float) -> None:
-        """Start a run, unless the coordinator has left the state `origin` meanwhile."""
+        """Start a lifetime, unless the coordinator has left the state `origin` meanwhile."""
         startup = self._startup = startups.Startup(self.name)
         with startup.running():
             try:
@@ -317,7 +317,7 @@ class Lifecycle:
         self._move(_ON_STARTED)
 
     def _on_failure(self, origin: State) -> None:
-        """Return to `origin`, where the registrations wait for the next attempt, unless the run has used them up."""
+        """Return to `origin`, where the registrations wait for the next attempt, unless this start has used them up."""
         if self.start_pending:
             self._caller.loop = None
         following = origin if self._caller.loop is None else State.STOPPED
@@ -337,7 +337,7 @@ class Lifecycle:
         forks.run_missed_hooks()
         caller = self._caller
         if os.getpid() != caller.pid:
-            return  # it belongs to the parent
+            return  # the coordinator belongs to the parent
         self._stops.append(None)
         try:
             self._inherited = False

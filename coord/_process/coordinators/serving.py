@@ -27,13 +27,13 @@ from coord.errors import ConfigurationError, CoordError
 
 _log = Log("coord.host")
 
-#: Seconds for which work may have no server before this is reported. Servers replace their workers sooner.
+#: Work that no process serves is reported after this many seconds. Web servers replace their workers sooner.
 UNSERVED_SECONDS = 15.0
-#: The same for the child of a task runner, whose parent is already running and so needs no time to start.
+#: A task runner's child takes unserved work over after this many seconds. Its parent needs no time to start.
 _CHILD_SECONDS = 3.0
-#: Seconds for which a plugin's wait for the application's startup explains unserved work. An import may never end.
+#: Unserved work is not reported for this many seconds while a plugin awaits the application's startup, which may hang.
 _STARTUP_SECONDS = 600.0
-#: Seconds between two checks while all work has a server, and while some has none.
+#: Seconds between two checks for unserved work, and between two wake-ups of the loop of a process that does not serve.
 _CHECK_SECONDS, _WAKE_SECONDS = 5.0, 1.0
 _UNSERVED = (
     "%s serves %s. %s declares this work but does not run it, because %s. If this process should run it, %s. "
@@ -82,7 +82,7 @@ class Serving:
         self.ask_group: Callable[[], list[str]] | None = None
         #: The coordinator was running when this process was forked, and this process has not called `start`.
         self.has_only_inherited = False
-        frameworks.flask_command()  # other threads cannot find it
+        frameworks.flask_command()  # cache the command, because click reports it only on the main thread
         self.reset()
 
     def set_argument(self, serve: bool | None) -> None:
@@ -92,19 +92,19 @@ class Serving:
         self._argument = serve
 
     def reset(self) -> None:
-        """Drop the state of the previous run of the coordinator."""
+        """Drop the state of the coordinator's previous lifetime."""
         self._loop: Loop | None = None
         self._work: dict[ServedWork, None] = {}
         #: The decision not to serve that is in effect.
         self._exemption: Decision | None = None
-        #: The exemption that is ignored because the work had no server.
+        #: The decision not to serve that is overridden, because no other process served the work.
         self._waived: Decision | None = None
         self._check_at = -math.inf
         self._unserved_since = math.inf
         self._wake_at = -math.inf
         #: The timer of `expect_start` has been set.
         self.expects_start = False
-        #: The work that was last reported as having no server.
+        #: The work that was last reported as unserved.
         self.unserved: list[Work] = []
 
     @property
@@ -131,7 +131,7 @@ class Serving:
         """The setting of COORD_SERVE, or else of the `serve` argument."""
         try:
             return variables.serve_setting(self._argument)
-        except ConfigurationError:  # it was changed after the constructor, and this may be the loop's thread
+        except ConfigurationError:  # COORD_SERVE became invalid after the constructor, and the loop must not fail
             return None
 
     @property
@@ -190,13 +190,13 @@ class Serving:
             if (method := find()) is not None:
                 method()
 
-        # A short script ends sooner, and stays quiet.
+        # A short script ends before the check, and so logs no warning.
         delayed.call_later(forks.SETTLE_SECONDS if is_wanted else 3 * UNSERVED_SECONDS, call)
 
     def report_unstarted(self, name: str, work: list[str]) -> None:
         """Warn if no other process serves the `work` of a coordinator that has not started. Blocks."""
         if not decide(self._facts()._replace(evidence=Evidence.LOADED)).serves or frameworks.is_test_run():
-            return  # it is not meant to serve, and a test run must not connect to the real group
+            return  # this process is not meant to serve, and a test run must not connect to the real group
         subject = "coord could not check whether any process"
         with suppress(CoordError):
             if self.ask_group is not None:
@@ -282,7 +282,7 @@ class Serving:
             thread.close()
 
     def _check(self, loop: Loop, work: list[ServedWork]) -> None:
-        """Look for work without a server. Runs on a separate thread, because the queries block."""
+        """Find the work that no other process serves. Runs on a separate thread, because the queries block."""
         unserved = None
         try:
             unserved = sorted({part for each in work for part in each.unserved()}, key=description_of)

@@ -180,7 +180,7 @@ class StartThreads:
                 pause = min(2 * pause, _RETRY_MAX)
         self.is_retrying = False
         if not lifecycle.is_stopped:
-            self.keep_trying()  # a call after the last check has relied on this thread
+            self.keep_trying()  # a call of `keep_trying` since the loop's last check has started no thread
 
     def _report(self, error: Exception, next_step: str) -> None:
         """Log the failure of a start that no call is waiting for."""

@@ -38,7 +38,7 @@ def watch_health(session: Session, loop: Loop, healthcheck: Callable[[], object]
         before = ""
         while not ended.wait(options.keepalive):
             problem = Context().run(_problem, healthcheck)  # a request may have started this thread
-            if ended.is_set():  # a heartbeat would now apply to the next run, or start it
+            if ended.is_set():  # a heartbeat would now apply to the next lifetime, or start it
                 return
             if problem != before:
                 _log.warning(

@@ -50,7 +50,7 @@ class _Resumable(Protocol):
 
 
 class _WatchSource:
-    """Connects one watch to the current run of its coordinator. The watch keeps this object alive."""
+    """Connects one watch to the current lifetime of its coordinator. The watch keeps this object alive."""
 
     def __init__(self, caller: Caller, callback: Callable[[Event], object] | None) -> None:
         self._caller, self._callback = caller, callback
@@ -162,7 +162,7 @@ class _WatchSource:
         if watch is None or watch.is_over:
             return
         if not forked:
-            self._find = lambda: None  # the watch ended with the previous run, even if its reader has not noticed
+            self._find = lambda: None  # the watch ended with the previous lifetime, even if its reader is unaware
             if self._loop is None:
                 self._end(watch, ClosedError(f"{self._caller.name!r} has been stopped."))
             return

@@ -211,7 +211,7 @@ class JobDecorator(Protocol):
 class JobSettings:
     """The validated arguments of `Coordinator.once`.
 
-    None of this state is tied to one call or one run of the coordinator, so a job keeps working after a fork or
+    None of this state is tied to one call or one lifetime of the coordinator, so a job keeps working after a fork or
     restart.
     """
 

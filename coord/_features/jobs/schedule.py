@@ -148,7 +148,7 @@ def _notify_timer(caller: Caller, name: str) -> None:
 
 @dataclass(frozen=True)
 class _TimerStart:
-    """Starts the timer in each run of a coordinator that has schedules. All instances for one caller are equal."""
+    """Starts the timer in each lifetime of a coordinator with schedules. All instances for one caller are equal."""
 
     caller: Caller
 

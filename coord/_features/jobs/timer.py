@@ -91,7 +91,7 @@ def refresh(caller: Caller, name: str | None, loop: Loop) -> None:
 
 
 class Timer:
-    """The timer that starts a coordinator's scheduled jobs. Each run of the coordinator has its own timer."""
+    """The timer that starts a coordinator's scheduled jobs. Each lifetime of the coordinator has its own timer."""
 
     def __init__(self, caller: Caller, loop: Loop) -> None:
         # A restart replaces the caller's `Jobs`, while a run of this timer may still be in progress.

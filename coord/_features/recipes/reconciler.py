@@ -54,7 +54,7 @@ class Reconciler:
         self._reset()
 
     def _reset(self) -> None:
-        """Initialize the state that is valid for only one run of the coordinator."""
+        """Initialize the state that is valid for only one lifetime of the coordinator."""
         #: The group's latest rejection, and the error that ended the watch on the keys or stopped this coordinator.
         self._refusal: CoordError | None = None
         self._ended: CoordError | None = None

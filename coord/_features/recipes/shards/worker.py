@@ -36,7 +36,7 @@ WORKERS: CallerVar[list[Worker]] = CallerVar(list, per_lifetime=True)
 
 
 class Worker(Reconciler):
-    """This process's worker in one shard set. Each run of the coordinator creates a new worker.
+    """This process's worker in one shard set. Each lifetime of the coordinator creates a new worker.
 
     The worker stays in `WORKERS` until it has closed and holds no locks. Its private methods run on the
     loop's thread.

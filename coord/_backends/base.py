@@ -20,7 +20,7 @@ from coord._process.coordinators.lifecycle import Lifetimes
 
 
 class BaseBackend(Lifetimes):
-    """Connects a backend's runs to the coordinator's lifecycle, and implements `shutdown.Stoppable`."""
+    """Connects a backend's lifetimes to the coordinator's lifecycle, and implements `shutdown.Stoppable`."""
 
     stop_seconds = stop_limits.CLOSE_SECONDS
 
@@ -35,7 +35,7 @@ class BaseBackend(Lifetimes):
         self._caller.lifecycle.stop(timeout)
 
     def _install(self, loop: Loop, view: GroupView) -> None:
-        """Make a new run known to the handles, to the fork hooks and to the exit."""
+        """Make a new lifetime known to the handles, to the fork hooks and to the exit."""
         self._caller.view = view
         self._caller.loop = loop
         forks.register(self._caller)

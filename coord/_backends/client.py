@@ -157,7 +157,7 @@ class ClientBackend(BaseBackend):
             loop.periodic_tasks.append(OutageMonitor(loop, self._caller.view))
             self._caller.started()
         except BaseException:
-            if os.getpid() == pid:  # a greenlet continues in a forked child, which has its own run
+            if os.getpid() == pid:  # a greenlet continues in a forked child, which has its own lifetime
                 self.end_lifetime(stop_limits.FAILED_START_SECONDS)
             raise
         self._stop_when_forgotten(loop)

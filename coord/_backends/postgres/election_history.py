@@ -28,7 +28,7 @@ class ElectionHistory:
                 continue
             if event.kind == NEW_HOLD:
                 _store_bounded(self._granted_at, lock, wall)
-            # An unknown grant precedes the snapshot, so its term counts as long.
+            # If the grant's time is unknown, the grant preceded the snapshot. The term then counts as not brief.
             term = wall - self._granted_at.get(lock, 0)
             if lock in self._changed_at or term >= _BRIEF_TERM_SECONDS * NANOSECONDS:
                 _store_bounded(self._changed_at, lock, wall)

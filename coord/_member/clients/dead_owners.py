@@ -117,7 +117,7 @@ class DeadOwners:
         self._polled_at = -math.inf
         #: When `poll` must be called, even if the member has no other work.
         self.due = math.inf
-        #: Clients of the member's previous run have died, and its state may not show their sessions yet.
+        #: Clients of the member's previous lifetime have died, and its state may not show their sessions yet.
         self.is_catching_up = False
 
     def __len__(self) -> int:
@@ -160,7 +160,7 @@ class DeadOwners:
             self._resume(deaths, directory)
 
     def _resume(self, deaths: ExitWatcher, directory: str) -> None:
-        """Monitor the processes that were attached to the member's previous run."""
+        """Monitor the processes that were attached to the member's previous lifetime."""
         recorded = self._attached.begin()
         # A running process without its liveness lock may just have closed the file. After an exec, it attaches again.
         running = set(filter(deaths.is_running, recorded))

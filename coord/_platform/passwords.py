@@ -16,7 +16,8 @@ _URL = re.compile(rf"({_USER})(?!PASSWORD@)(\S*)")
 _BEFORE_CUT = re.compile(rf"({_USER})(?!\d+/)[^@\s]{{1,256}}?(?={_CUT})")
 _AFTER_CUT = re.compile(rf"({_CUT})[^@*\s]{{1,256}}(?=@)")
 _PARAMETER = re.compile(rf"""(?i)(password=)(?:\\?(['"])(?![,\])]).{{0,256}}?\2|(?:(?!{_VALUE_END})\S)+)""")
-#: The longest text that release 0.4.0 stored. The search for cuts backtracks, and holds the GIL meanwhile.
+#: The longest text that release 0.4.0 stored. Longer texts are not searched for `_CUT`, because
+#: `_BEFORE_CUT` and `_AFTER_CUT` backtrack, and a search holds the GIL.
 _CUT_LENGTH_MAX = 2000
 
 

@@ -233,7 +233,7 @@ class ProcessRegistry:
         self._written = 0
 
     def begin(self) -> set[ProcessIdentity]:
-        """Load the records left by the member's previous run, and return the client processes listed in them."""
+        """Load the records left by the member's previous lifetime, and return the client processes listed in them."""
         self._rows = attached(self._path) if self._path is not None else {}
         self._write("w", self._rows)
         return set(self._rows.values())

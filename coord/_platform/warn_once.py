@@ -10,7 +10,7 @@ class WarnOnce:
     """Remembers the warnings that were logged. A hashable `key` distinguishes warnings, if there are several.
 
     The place where this object is stored sets how long a warning stays silent: a module for the process, a `CallerVar`
-    for a coordinator or one of its runs, or an attribute for an object. A forked child inherits what was logged.
+    for a coordinator or one of its lifetimes, or an attribute for an object. A forked child inherits what was logged.
 
     No method takes a lock, so all are safe in signal handlers and fork hooks, and an interrupt leaves nothing held.
     """

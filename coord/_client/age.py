@@ -22,7 +22,7 @@ class Age:
         self.fresh_at = -math.inf
         #: (log index, time) of answers that the copy has not reached, oldest first.
         self.pending: deque[tuple[int, float]] = deque(maxlen=_PENDING_MAX)
-        #: Whether the disk had any part of the config map at the start.
+        #: Whether the member loaded any part of the config map from its disk when it started.
         self.recovered_data = False
 
     @property

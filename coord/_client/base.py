@@ -32,7 +32,7 @@ class SendQueue(Protocol):
 
 
 class EngineBase(ABC):
-    """The base class of the member, client and etcd engines. All methods run on the loop thread."""
+    """All methods run on the loop thread."""
 
     #: See `Engine.idle_until`.
     idle_until: float | None = None
@@ -50,7 +50,6 @@ class EngineBase(ABC):
 
     @property
     def lease(self) -> Lease:
-        """The lease of the current session."""
         return self.own.lease
 
     @property

@@ -53,7 +53,7 @@ class LoopCall:
 
 class ConditionWaiters:
     def __init__(self) -> None:
-        #: Only the loop's thread touches this.
+        #: The conditions that are not true yet. Only the loop's thread uses this list.
         self.awaited: list[Condition] = []
 
     def add(self, condition: Condition) -> None:

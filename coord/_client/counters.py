@@ -41,11 +41,11 @@ Event = tuple[str, str, float]
 
 
 class NotableEvent(NamedTuple):
-    """A notable event, such as a role change, a membership change or the first rejected frame."""
+    """An entry of `Counters.recent`, such as a role change."""
 
     #: Seconds, by the loop's clock.
     at: float
-    #: One word to filter by.
+    #: The category of the event, such as "role".
     kind: str
     text: str
 
@@ -148,10 +148,10 @@ class Counters:
     events: deque[Event] = field(default_factory=lambda: deque(maxlen=0))
     #: Called with each job record or timetable that a caller reads or writes, on its thread, if the metrics need them.
     record_listener: Callable[..., None] | None = None
-    #: Set by `coord.metrics.shared`: the function that wakes its thread, and whether it has seen every change.
+    #: Set by `coord.metrics.shared`: the function that wakes the publisher, and whether it has read every change.
     listener: Callable[[bool], None] | None = None
     published: bool = False
-    #: Newest last. Replaced, never changed in place, so a reader's tuple stays as it is.
+    #: The recent events, newest last. The tuple is replaced for each event, so it never changes under a reader.
     recent: tuple[NotableEvent, ...] = ()
     #: Whether the first leader that this member learns of counts as a change.
     first_leader_counts: bool = True
@@ -159,7 +159,6 @@ class Counters:
     _last_leader: str | None = None
 
     def record_event(self, at: float, kind: str, text: str) -> None:
-        """Record a notable event."""
         self.recent = (*self.recent[1 - RECENT_MAX :], NotableEvent(at, kind, text))
 
     def dropped(self, reason: str) -> bool:

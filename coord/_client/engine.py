@@ -30,7 +30,7 @@ class LocalState(Protocol):
 class Engine(LocalState, Context, Protocol):
     """The interface that a member or client provides to its event loop."""
 
-    #: When a group's only member has its next heartbeat, while it is idle. Otherwise None.
+    #: The time of the next heartbeat, if this engine is a group's only member and is idle. Otherwise None.
     idle_until: float | None
 
     @property

@@ -59,7 +59,7 @@ class Lease:
         self.invalid_at = float("-inf")
         #: This process gave up the session, because a failure of the store left its state unknown.
         self.is_abandoned = False
-        #: The loop's thread ran late, so its knowledge may be old: JEOPARDY until the next acknowledgement.
+        #: The loop ran late and may have missed events, so the state is at best JEOPARDY until a renewal succeeds.
         self.late = False
         self._length = options.lease
         self._jeopardy = options.jeopardy
@@ -182,5 +182,5 @@ class HoldLease:
 
     def _next(self, ttl: float, now: float) -> Renewal:
         self._count += 1
-        # With the margins of `Options.lease`.
+        # Subtract the same safety margins from the TTL as `Options.lease` does.
         return Renewal(self._count, ttl, now + ttl * (1 - 2 * self._drift) - min(0.25, ttl / 40))

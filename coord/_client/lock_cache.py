@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from coord._client.lease import VALID, Lease
 from coord._client.lock_request import BORROWED, GRANTED, LockRequest
 
-#: A hold is removed if it was not borrowed for this long, because the loss of the host would block the lock.
+#: A hold that was not borrowed for this long is removed, because it would block the lock if this machine failed.
 IDLE_SECONDS = 1.0
 #: The most holds that one coordinator caches.
 HOLDS_MAX = 128
@@ -26,7 +26,7 @@ _BACKOFFS_MAX = 1024
 
 @dataclass(slots=True, eq=False, repr=False)
 class CachedHold:
-    #: The grant. No caller refers to this request.
+    #: A copy of the granted request, which belongs to no caller. See `LockRequest.detach_grant`.
     grant: LockRequest
     lease: Lease
     used_at: float
@@ -70,7 +70,7 @@ class LockCache:
         request.state, request.outcome, request.notified, request.granted_at = BORROWED, GRANTED, True, now
         request.session, request.id, request.token, request.lease = grant.session, grant.id, grant.token, hold.lease
         hold.used_at, hold.was_borrowed = now, True
-        # `remove` takes these two steps in the opposite order, so it cannot miss a request that passes both.
+        # Fill the slot before checking `holds`. `remove` uses the opposite order, so it cannot miss a borrower.
         return hold.slot.setdefault(0, request) is request and self.holds.get(request.name) is hold
 
     def take_back(self, request: LockRequest) -> bool:

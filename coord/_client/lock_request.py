@@ -155,7 +155,7 @@ class LockRequest:
         self.notified = False
         #: When the caller made the request, and when it was notified of the grant.
         self.requested_at = self.granted_at = 0.0
-        #: Whether the end of the hold has been counted.
+        #: Whether the metrics have counted the end of the hold.
         self.ended = False
         #: The sequence number of a release that the caller has sent inline.
         self.release_id = 0

@@ -69,7 +69,7 @@ class LockRequests:
         #: The error that stopped this member permanently, or None.
         self._error: CoordError | None = None
         self.gate = GateNotice()
-        #: Until when single attempts keep waiting, because the engine is checking whether a holder is dead.
+        #: Non-blocking acquires wait for a reply until this time, while the engine checks whether a holder is dead.
         self.doubtful_until = float("-inf")
         self.cache = LockCache(self._on_uncached)
 
@@ -158,7 +158,7 @@ class LockRequests:
         self._context.counters.changed()
 
     def answer_early(self, request: LockRequest, reply: replies.Reply, now: float) -> bool:
-        """Announce a plain grant or denial before `answered` runs. Return False if the caller has to wait for that."""
+        """Announce a plain grant or denial before `answered` runs. Return False if the caller must wake the loop."""
         lease = self._context.lease
         if reply[0] == replies.GRANTED and lease.session == request.session and lease.is_valid(now):
             _, request.token, request.slot = reply
@@ -167,7 +167,7 @@ class LockRequests:
         elif reply[0] == replies.DENIED and not replies.gate_wait(reply):
             self._finish(request)
             self._announce(request, DENIED, now)
-        # The grant of a queued request wakes the loop.
+        # A queued request needs no wake-up now, because the message with its grant will wake the loop.
         return request.notified or (request.wait and reply == replies.WAITING_REPLY)
 
     def record_hold_end(self, request: LockRequest, now: float) -> None:
@@ -359,7 +359,7 @@ class LockRequests:
                 self._forget(request)
                 self._context.defer(self._resubmit, request)
             elif request.state == LEAVING:
-                # The end of the session released it, or took it from the queue.
+                # The end of the session has released the hold, or removed the request from the lock's queue.
                 done = self._finish(request)
                 if done is not None:
                     self._context.defer(done, _NOT_HELD)
@@ -435,7 +435,7 @@ class LockRequests:
             self._finish(request)
             self._refuse(request, self._error)
         elif isinstance(reply, OutcomeUnknown):
-            # It was sent in a session that is over, and any effect it had ended with that session.
+            # The acquire was sent in a session that is over, and any effect it had ended with that session.
             self._forget(request)
             self._resubmit(request)
         elif isinstance(reply, CoordError):
@@ -496,7 +496,7 @@ class LockRequests:
     def _on_revoked(self, request: LockRequest) -> None:
         if request.notified:
             self._lose(request, REVOKED)
-            # Only now is the hold marked as lost, so that its caller cannot obtain another promise.
+            # Check the promises only after the hold is marked as lost, when its caller cannot obtain a new promise.
             self._acknowledge_revocation(request)
             return
         # The caller has not seen this grant, so it keeps waiting with a new request.
@@ -531,7 +531,7 @@ class LockRequests:
         if request.state != HELD or request.notified or request.lease is None:
             return
         if self._in_present_session(request):
-            # The session may have another lease than when it was granted.
+            # The session's lease may have been replaced since the lock was granted.
             request.lease = self._context.lease
         if request.lease.is_valid(self._context.now):
             own, now = request.own_lease, self._context.now
@@ -618,10 +618,10 @@ class LockRequests:
         if reason == REVOKED:
             self._leave(request)
         elif reason == LAPSED:
-            # This process no longer holds the lock, but the group may think so, since the session may still be open.
+            # This process has given up the lock, but the group still records the hold if the session is open.
             self._cancel(request)
         elif reason == TTL and request.own_lease is not None and request.own_lease.unanswered:
-            # A late renewal would keep the lock without a holder, and a cancellation would skip the lock-delay.
+            # Set the TTL to 1 ns, or a late renewal would keep the lock held. Cancelling would skip the lock-delay.
             self._leave(request)
             self._submit(request, commands.renew_hold, (request.name, request.id, 1), partial(self._cancelled, request))
         else:

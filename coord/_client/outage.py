@@ -10,7 +10,7 @@ from coord._platform.logs import Log
 
 _log = Log("coord.net")
 
-#: The most causes that one outage logs. They may contain changing names.
+#: The most causes that are logged for one outage. Causes that contain changing names would otherwise flood the log.
 _CAUSES_MAX = 20
 
 

@@ -74,7 +74,7 @@ class Proposal:
         #: Which command it is, once encoded: `commands.PUT` and so on.
         self.kind = 0
         self.claim = bytearray(1)  # not a list, which the garbage collector would have to traverse
-        #: `queued`: the loop has taken it. `sent`: it was given to some leader.
+        #: `queued`: the loop has received the proposal. `sent`: the proposal may have reached a leader.
         self.queued = False
         self.sent = False
         self.abandoned = False
@@ -211,7 +211,7 @@ class Numbering:
         if proposal is not None:
             if sequence == self._low_water + 1:
                 self._low_water = sequence
-            elif sequence > self._low_water:  # or `end_oldest` was interrupted
+            elif sequence > self._low_water:  # an interrupted `end_oldest` may already have raised the mark
                 self._ended.add(sequence)
             if self._ended or self._blocked_callers:
                 self.advance()
@@ -253,7 +253,6 @@ class Numbering:
         self.advance()  # its caller may have been interrupted after `end_oldest`
 
     def find(self, sequence: int) -> Proposal | None:
-        """Return the open proposal with this sequence number, or None."""
         return self._open.get(sequence)
 
     def made_for(self, done: Callable[[Any], None]) -> list[Proposal]:
@@ -292,7 +291,8 @@ def _sequence(proposal: Proposal) -> int:
     return proposal.sequence
 
 
-#: Bulk data and its acknowledgement can each wait for a full window, and an early retry would only add to the queue.
+#: Extra retry intervals to wait while bulk data is in flight. The data and its acknowledgement can each wait behind a
+#: full send window, and an early retry would only add to that queue.
 _BULK_RETRIES_SKIPPED = 5
 
 

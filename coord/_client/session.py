@@ -74,7 +74,7 @@ class OwnSession:
         self._context = context
         self._options = context.options
         self._rng = rng
-        #: Recorded in each of this engine's sessions.
+        #: A random number that identifies this engine. The group records it in each of the engine's sessions.
         self.instance = rng.getrandbits(63) | 1
         self._alone = alone
         self.lease = Lease(context.numbering.session, context.options)
@@ -104,8 +104,8 @@ class OwnSession:
         self._reported_state = SUSPENDED
         self._stop_timer = StopTimer(context.options)
         self.outage = Outage()
-        #: When this process last had a valid lease again after an interruption; infinity until then. None if its leases
-        #: have never been interrupted.
+        #: When the lease became valid after its latest interruption, or infinity during one. None if this process's
+        #: leases have never been interrupted.
         self.recovered_at: float | None = None
         #: Ephemeral keys have been written, so the end of a session affects the application even without a lock.
         self.has_keys = False
@@ -179,7 +179,7 @@ class OwnSession:
         if ended or (self.is_open and not is_open):
             self.renew(ended[-1] if ended else sessions.ENDED)
         elif is_open and not self.is_open:
-            # From now on, an older session of this name may be one of this process, which is alive.
+            # A later session may replace this one while this process is alive, so the lock-delay must then apply.
             self._alone = False
             assert self._requested_at is not None, "the session is open but was never requested"
             self.lease.begin(self._requested_at, self._context.now)
@@ -320,7 +320,6 @@ class OwnSession:
                 self.lose(proposal)
 
     def lose(self, proposal: Proposal) -> None:
-        """Fail one command with OutcomeUnknown."""
         self._context.numbering.end(proposal.sequence)
         self._context.defer(proposal.done, OutcomeUnknown(_LOST))
 
@@ -342,7 +341,7 @@ class OwnSession:
         if not context.can_send:
             return True
         if not self._closing:
-            # False while the session's window is used up; answers make room.
+            # `submit` returns False while the session's window is full, and the next call then retries.
             self._closing = context.submit(commands.close_session, (), lambda reply: None)
         return True
 
@@ -385,7 +384,7 @@ class OwnSession:
         if lease.confirmed_at == float("-inf"):
             return  # the lease has not started
         is_clean = lease.ended in ("closed", "stopped")
-        # Each hold logs its own loss, and `outage` logs the cause.
+        # Most changes need no warning, because each hold logs its own loss, and `outage` logs the cause.
         is_problem = lease.ended == "superseded" or (state == EXPIRED and self.has_keys and not is_clean)
         log = _log.warning if is_problem else _log.debug
         meaning = _MEANINGS.get(lease.ended or state, _MEANINGS[state])

@@ -108,7 +108,7 @@ class _SharedThread:
                 heapq.heappush(timers, (guest.due, next(self._numbers), guest))
 
     def _forget(self, poller: Poller, fd: int) -> None:
-        if _shared.get(os.getpid()) is self:  # a forked child would end its parent's watch
+        if _shared.get(os.getpid()) is self:  # a forked child shares the epoll set, and must leave `fd` in it
             poller.forget(fd)
 
     def _mark_ready(self, guest: Guest) -> None:
@@ -136,7 +136,7 @@ class _SharedThread:
             self.poller.abandon()
 
 
-#: By process, since a forked child has no such thread.
+#: The shared thread by process ID, because a forked child does not inherit its parent's thread.
 _shared: dict[int, _SharedThread] = {}
 
 

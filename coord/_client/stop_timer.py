@@ -30,7 +30,7 @@ class StopTimer:
     def __init__(self, options: Options) -> None:
         #: When `check` must run next. It must also run whenever the lease's state changes.
         self.due = math.inf
-        #: A check that is this late counts as a pause. That includes every pause that alone can exhaust a lease.
+        #: A check that is this late counts as a pause. Any pause that alone can exhaust a lease is at least this long.
         self._pause_seconds = min(_RENEWAL_SECONDS, options.lease - options.jeopardy)
         #: How long a pause postpones the signal. The group may have been paused too, as on a laptop. Its leader then
         #: steps down, and the next election can start a whole timeout later.

@@ -71,7 +71,7 @@ class LockFacts(NamedTuple):
     permits: int
     #: The holders, oldest first.
     holders: Sequence[HoldRecord]
-    #: The next to be served comes first.
+    #: The waiting requests, in the order in which they will be served.
     queue: Sequence[Waiting]
     #: Lock-delays by slot. Some may have expired.
     delays: Mapping[int, Delay]

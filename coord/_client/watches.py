@@ -71,7 +71,7 @@ class Watch:
         self._bell = Bell()
         self._latest: OrderedDict[str, Any] = OrderedDict()
         self._backlog: deque[Any] = deque()
-        #: The initial events, which precede both buffers. `chain` gives each event to only one reader, without a lock.
+        #: The initial events, which precede both buffers. The iterator gives each event to only one reader.
         self._first: Iterator[Any] = iter(())
         self._error: CoordError | None = None
         self._closed = False
@@ -167,7 +167,7 @@ class Watch:
             if self.exact and change.key != self.prefix:
                 continue
             if self._conflate:
-                # Moved to the end, so that revisions never decrease.
+                # Move the key to the end, so that the reader never sees revisions decrease.
                 self._latest.pop(change.key, None)
                 self._latest[change.key] = change
             elif bounded and len(self._backlog) >= BACKLOG:

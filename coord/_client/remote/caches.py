@@ -73,7 +73,7 @@ class Caches:
         self._floor = AtomicMax()
         #: The log index of the newest answer that named no revision.
         self._answered_at = AtomicMax()
-        #: Answers up to this log index are included in `_floor`.
+        #: `_floor` covers the answers without a revision up to this log index.
         self._dated_to = 0
         self._is_querying = False
 
@@ -105,7 +105,7 @@ class Caches:
         """
         for cache in self._index.matching(text):
             mirror = cache.mirror
-            # In this order, because the floor rises before a doubt ends.
+            # Check for doubt before reading the floor, because `_on_revision` raises the floor before it ends a doubt.
             if self._answered_at.value > max(self._dated_to, mirror.applied_revision) or cache.is_blank:
                 continue
             if mirror.includes(max(revision, self._floor.value)):
@@ -125,7 +125,7 @@ class Caches:
         """Record that a caller has seen the state at `revision`."""
         if revision > self._floor.value:
             self._floor.raise_to(revision)
-            # Not left to the next read, which may come when no member can be reached.
+            # Catch up now, because the members may be unreachable by the time of the next read.
             for cache in self._caches:
                 if self._may_lag_silently(cache, revision):
                     self._post(partial(self._catch_up, cache, revision))

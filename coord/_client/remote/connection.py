@@ -52,7 +52,6 @@ _UNANSWERED_MAX = 3
 _TIMEOUTS_BEHIND = 2
 #: How many unanswered pings are remembered.
 _PINGS_MAX = 8
-#: Descriptions of connection events.
 _WHY = {GONE: "nothing is listening at this address", DOWN: "the connection ended"}
 #: The age, in nanoseconds, reported for a copy that has never been up to date.
 NEVER = 1 << 62
@@ -103,7 +102,7 @@ class MemberConnection:
         self.address: str | None = None
         #: The identity of this process, which is sent to an attached member on the same machine.
         self.process: ProcessIdentity | None = None
-        #: Commands clear this, because `coord move` itself connects to the closed group.
+        #: Whether to warn that the group has moved. The CLI clears this, because `coord move` uses the closed group.
         self.logs_move = True
         self.selector = selector
         #: The attached member's name, and the options that it shares with clients.
@@ -139,7 +138,7 @@ class MemberConnection:
         self._spares_ping = False
         #: The last reported age of the attached member's state, in nanoseconds.
         self._member_age = 0
-        #: The last report before the latest health check showed lag.
+        #: Whether `member_is_lagging` was true at the latest health check.
         self._was_lagging = False
         #: The newest config revision in a ping response: from the attached member, and from any member.
         self._member_revision = self._pinged_revision = 0
@@ -184,7 +183,7 @@ class MemberConnection:
             self.selector.start_search(now, self.member_name)
         self._was_lagging = self.member_is_lagging()
         self._ping(now)
-        # A renewal is due as often, so both are sent in one loop iteration.
+        # Renewals and pings have the same interval, so renew now to send both in one loop iteration.
         self._owner.own.renew_now()
 
     def member_is_lagging(self) -> bool:
@@ -317,7 +316,7 @@ class MemberConnection:
             _log.warning("%s: dropped a frame: %s (only the first occurrence is logged)", self.identity.name, error)
         if error.reason == "cluster":
             if address == self.selector.attached_address:
-                # The member's Welcome was read after the connection to its successor had been made.
+                # The Welcome came from the previous member at this address, but was read after the reconnection.
                 self._detach("a member of another group has taken the address", first=address)
             self.foreign_addresses.add(address)
             self.selector.failed(
@@ -378,7 +377,6 @@ class MemberConnection:
         return "the address that `coord status` shows" if self.settings.get("moved") else None
 
     def learn(self, leader: str, members: list[tuple[str, str, bool]]) -> None:
-        """Record the group's current leader and its list of members."""
         self.leader, self.members = leader, members
         self.selector.learn(members, leader)
         # The members of an elastic group have new addresses after each roll-out.
@@ -387,7 +385,6 @@ class MemberConnection:
         self.interrupted.intersection_update(self.selector.addresses())
 
     def renew(self, session: int, number: int) -> None:
-        """Send a session renewal to the attached member."""
         self._renewals_sent += 1
         self._last_renewal = number, self._owner.now
         self.send(Renew(session, number))

@@ -38,7 +38,7 @@ from coord._consensus.wire.version import active
 #: Writes of the config map, whose replies change no state of the client.
 _WRITES = frozenset((commands.PUT, commands.DELETE, commands.DELETE_PREFIX, commands.TRANSACTION))
 _WRITE_REPLIES = (replies.OK, replies.CONFLICT)
-#: Lock commands, and their usual replies. The caller passes those to the loop afterwards.
+#: Lock commands, and their usual replies. The caller passes such a reply to the loop after the inline call.
 _LOCK_REPLIES = {commands.ACQUIRE: (replies.GRANTED, replies.WAITING, replies.DENIED), commands.RELEASE: (replies.OK,)}
 #: Reads of the config map. They are idempotent, and their answers need no ordering with lock updates.
 _READS = frozenset(("get", "count", "range", "revision", "tracked_get", "tracked_range"))
@@ -48,11 +48,11 @@ def address_for(remote: Remote, call: Proposal | Query) -> str | None:
     """Return the address of the attached member if `call` can be sent inline now, else None."""
     if remote.failure is not None or remote.own.leaving or not active("inline calls", remote.connection.protocol):
         return None
-    # The loop's thread is woken for a watch's changes anyway, and no call may run ahead of them.
+    # Calls on watched keys are not inline. They must not overtake the watch's changes, which wake the loop anyway.
     if isinstance(call, Query):
         fits = call.arguments[0] in _READS and not _is_watched(call, remote.subscriptions.watched)
     else:
-        # The oldest open command overtakes no other.
+        # Only the oldest open command may be sent inline, because it cannot overtake an earlier command.
         fits = len(call.entry) <= INLINE_ENTRY_BYTES_MAX and remote.own.is_open and remote.numbering.is_oldest(call)
         if call.kind not in _LOCK_REPLIES:
             fits = fits and call.kind in _WRITES and not remote.subscriptions.watched.is_written_by(call)

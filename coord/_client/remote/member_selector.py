@@ -59,7 +59,7 @@ class MemberSelector:
     ) -> None:
         """Create the selector. `addresses` may be empty if the resolver `dns` is set (see `Seeds.dns`)."""
         self._dns = dns
-        #: The addresses of the last successful lookup, and why there is no newer one.
+        #: The addresses from the last successful DNS lookup, and the reason why no later lookup has succeeded.
         self._listed: tuple[str, ...] = ()
         self._dns_error = "" if dns is None else "the name server has not responded yet"
         self._given = tuple(dict.fromkeys(addresses))
@@ -242,7 +242,6 @@ class MemberSelector:
             self._wait(now)
 
     def address_of(self, name: str) -> str | None:
-        """Return the address of the member `name`, if it is known."""
         return self._members.get(name)
 
     def deadline(self) -> float:

@@ -78,7 +78,7 @@ class Queries:
         self._not_before = 0.0
         #: The attached member is about to restart, so queries that cannot be retried wait in `_held` for the next one.
         self.member_is_draining = False
-        #: The member to which the client is about to switch. Such queries wait for that too.
+        #: The member to which the client is about to switch. Queries that cannot be retried wait for the switch.
         self._destination: str | None = None
         self._held: list[Query] = []
         self._error: CoordError | None = None

@@ -133,7 +133,7 @@ class SessionState:
         self.locks.begin(session)
 
     def record_update(self, index: int) -> None:
-        """Record that the member sent a lock update as of log index `index`."""
+        """Record that the member sent a lock update or a reply as of log index `index`."""
         self.newest = max(self.newest, index)
 
     def replace_locks(self, rows: Sequence[LockRow], index: int, open_sequences: Iterable[int]) -> bool:

@@ -172,7 +172,7 @@ class WatchSink:
     ) -> None:
         """Create the sink.
 
-        begun: called once, with None when the watch starts or with the error if it cannot start. Pass None if the
+        on_started: called once, with None when the watch starts or with the error if it cannot start. Pass None if the
             watch has already started.
         lost: called on any thread when the watch is garbage collected.
         """
@@ -245,7 +245,7 @@ class KeyMirror:
         self._changed = changed
         self._ended = ended
         self._pending: dict[str, KeyChange] = {}
-        #: (revision, end) of keys that this client has renewed at a revision that the copy does not include yet.
+        #: (revision, expiry time) of keys that this client has renewed at a revision that the copy has not reached.
         self._renewed: dict[str, tuple[int, int]] = {}
 
     def begin(self, changes: list[KeyChange], revision: int | None) -> None:
@@ -344,7 +344,7 @@ class Subscriptions:
         #: Subscriptions that the member has not answered yet. After it answers, the member resends lost messages
         #: itself.
         self._unanswered: dict[int, KeySubscription | Observed] = {}
-        #: The numbers of users' watches, for any thread to search.
+        #: The subscription numbers of the application's watches, by prefix. Any thread may search this index.
         self.watched: PrefixIndex[int] = PrefixIndex()
         self._error: CoordError | None = None
 
@@ -444,11 +444,10 @@ class Subscriptions:
             self._send(Unwatch(message.number))
             return
         self._answered(stream)
-        # Not if the subscription merely began there: the group may not have reached that revision yet.
+        # Do not record a position that is only the subscription's start, because the group may not have reached it.
+        # Record any other position before another thread can read the changes and then query an older state.
         if message.rows or message.upto[0] > stream.place[0]:
-            self._record_index(
-                message.upto[0]
-            )  # before another thread can read the changes, and then query an older state
+            self._record_index(message.upto[0])
         if not stream.sink.wanted or not stream.take(message):
             self.drop(stream.number)
             return

@@ -3,6 +3,8 @@
 `draining` (DRAINING) is the first step of an exit. `finish` (FINISHING) precedes the application's teardown, and is
 called by plugins and by the exit. `finish_for_stop` (FINISHING, then CLOSING) is the first half of every `stop`.
 Each step waits for jobs, leader hooks and shard functions. Only `finish_for_stop` ends the open blocks of locks.
+If anything is still running after that, the session is left open. It ends when it expires, or as soon as a member on
+the same machine finds that the process has exited.
 """
 
 from __future__ import annotations

@@ -15,9 +15,9 @@ CLOSE_SECONDS = 5.0
 EXIT_CLOSE_SECONDS = CLOSE_SECONDS
 #: If a member has to leave an elastic group, closing may last until this long after the start of the stop.
 LEAVE_SECONDS = 20.0
-#: Work still gets this long once the grace period is over, because an exit handler may have just signalled it.
+#: Each wait still gets this long after the grace period, because an exit handler may have just signalled the work.
 LAST_SECONDS = 2.0
-#: A member needs this long to transfer its Raft leadership and to close its files.
+#: The least time for closing. A member needs it to transfer its Raft leadership and to close its files.
 FINAL_SECONDS = 1.0
 #: The wait for code that may never end: on a daemon thread, or in a block that its task has abandoned.
 DAEMON_SECONDS = 2.0

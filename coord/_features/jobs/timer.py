@@ -94,7 +94,6 @@ class Timer:
     """The timer that starts a coordinator's scheduled jobs. Each lifetime of the coordinator has its own timer."""
 
     def __init__(self, caller: Caller, loop: Loop) -> None:
-        # A restart replaces the caller's `Jobs`, while a run of this timer may still be in progress.
         self._caller = caller
         self._loop = loop
         self._serving = caller.serving

@@ -1,8 +1,8 @@
 """Warns about a lock that stays held because a framework has dropped the generator of a streamed response.
 
-Starlette runs each step of a regular generator on a pool thread, in a new copy of the request's context. If the client
-leaves, it does not close the generator, so the generator's block ends only at a garbage collection. coord must not
-release the lock, because other code may still continue the generator.
+Starlette runs each step of a regular generator on a pool thread, in a new copy of the request's context, and an async
+generator in a task of the request. If the client leaves, it closes neither, so the generator's block ends only at a
+garbage collection. coord must not release the lock, because other code may still continue the generator.
 """
 
 from __future__ import annotations
@@ -125,7 +125,7 @@ def warn_about_dropped(lock: str) -> None:
     misuse.warn(
         "dropped stream",
         "Lock %r is still held by a generator, although its streamed response has ended early. Starlette does not "
-        "close a regular generator when the client leaves, so the lock stays held until a garbage collection. Close "
+        "close a generator when the client leaves, so the lock stays held until a garbage collection. Close "
         'the generator when the response ends, as in "Streamed responses" in docs/guides/locks.md.',
         lock,
     )

@@ -7,7 +7,7 @@ import copy
 import inspect
 import re
 import threading
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, aclosing, closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
@@ -18,6 +18,7 @@ from starlette.requests import ClientDisconnect
 from starlette.responses import StreamingResponse
 
 import coord
+import coord.aio
 from coord._features.calls.caller import caller_of
 from coord._features.locks import blocks
 from coord._features.usage import misuse
@@ -49,6 +50,12 @@ def rows(here, name="export"):
             yield "row"
 
 
+async def async_rows(here, name="export"):
+    async with coord.aio.Coordinator(here).lock(name):
+        while True:
+            yield "row"
+
+
 async def request(here, app, version="2.3", leaves=True, has_thread=False):
     """Send a request whose client leaves after the first row, and wait for the middleware's check.
 
@@ -65,6 +72,7 @@ async def request(here, app, version="2.3", leaves=True, has_thread=False):
             raise OSError
         if leaves and message.get("body"):
             has_left.set()
+        await asyncio.sleep(0)  # as a server does, so that an async generator cannot occupy the event loop
 
     def have_steps_ended():
         return not any(block.origin and block.origin.step() for block in blocks.of_caller(caller_of(here)))
@@ -77,7 +85,8 @@ async def request(here, app, version="2.3", leaves=True, has_thread=False):
             await asyncio.to_thread(until, lambda: has_thread or have_steps_ended())
 
     with suppress(ClientDisconnect):
-        await asgi.Middleware(settled, here)({"type": "http", "asgi": {"spec_version": version}}, receive, send)
+        scope = {"type": "http", "asgi": {"spec_version": version}}
+        await asyncio.create_task(asgi.Middleware(settled, here)(scope, receive, send))
     await asyncio.sleep(0.001)  # timers run in order
 
 
@@ -117,14 +126,72 @@ def test_the_application_reaches_the_server_through_receive_and_send(here, wrap)
     assert sent == [{"type": "http.request"}]
 
 
+@pytest.mark.parametrize(("version", "is_wrapped"), [("2.3", False), ("2.4", False), ("2.3", True)])
+def test_a_dropped_async_generator_is_reported_and_keeps_its_lock(here, warnings, version, is_wrapped):
+    async def main():
+        async with aclosing(async_rows(here)) as generator:
+            app = StreamingResponse(generator)
+            if is_wrapped:
+                app = BaseHTTPMiddleware(app, lambda request, call_next: call_next(request))
+            await request(here, app, version)
+            assert await asyncio.to_thread(here.lock("export").locked)
+
+    asyncio.run(main())
+    assert [text.startswith("Lock 'export' is still held") for text in warnings()] == [True]
+
+
+@pytest.mark.parametrize("state", ["consuming", "closing"])
+def test_an_async_generator_that_a_task_still_uses_is_not_reported(here, warnings, state):
+    is_busy = asyncio.Event()
+    is_over = asyncio.Event()
+    tasks = []
+
+    async def pause():
+        is_busy.set()
+        await is_over.wait()
+
+    async def slow_rows():
+        async with coord.aio.Coordinator(here).lock("export"):
+            try:
+                yield "row"
+            finally:
+                await pause()
+
+    async def work():
+        async with aclosing(slow_rows()) as generator:
+            if state == "closing":
+                await asyncio.ensure_future(anext(generator))
+            else:
+                await anext(generator)
+                await pause()
+
+    async def app(scope, receive, send):
+        tasks.append(asyncio.create_task(work()))
+        await is_busy.wait()
+        await StreamingResponse(iter(lambda: "row", None))(scope, receive, send)
+
+    async def main():
+        await request(here, app)
+        is_over.set()
+        await tasks[0]
+
+    asyncio.run(main())
+    assert warnings() == []
+
+
 @versions
-def test_the_manuals_response_releases_the_lock(here, warnings, version):
+@pytest.mark.parametrize("generate", [rows, async_rows])
+def test_the_manuals_response_releases_the_lock(here, warnings, version, generate):
     manual = (Path(__file__).parents[4] / "docs/guides/locks.md").read_text(encoding="utf-8")
     names = {}
     exec(re.search(r"## Streamed responses.*?```python\n(.*?)```", manual, re.DOTALL)[1], names)
-    response = names["ClosingResponse"](rows(here))
-    asyncio.run(request(here, response, version))
-    assert (here.lock("export").locked(), warnings()) == (False, [])
+    response = names["ClosingResponse"](generate(here))
+
+    async def main():
+        await request(here, response, version)
+        return await asyncio.to_thread(here.lock("export").locked)  # before `asyncio.run` closes any async generator
+
+    assert (asyncio.run(main()), warnings()) == (False, [])
 
 
 def test_a_generator_that_outlives_a_complete_response_is_not_reported(here, warnings):

@@ -13,11 +13,13 @@ import sys
 import warnings
 import weakref
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial, update_wrapper
 from inspect import BoundArguments, Parameter, Signature, isawaitable, signature, unwrap
 from types import MethodType
 from typing import Any
 
+from coord._features.response_models import ShownSignature
 from coord._features.usage import misuse
 from coord._platform.callbacks import check_callable, check_result, check_sync, implementation, is_async, name_of
 
@@ -32,19 +34,32 @@ _FIELD = re.compile(r"(?:\{|%\()(\w*)[}).\[!:]")
 _POSITIONAL = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD, Parameter.VAR_POSITIONAL)
 _NAMED = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
 _VARIADIC = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
+_INSTANCES = ("self", "cls")
+#: The attribute of a wrapper that can skip calls. `functools.wraps` copies it to the wrappers of outer decorators.
+_MAY_SKIP = "_coord_may_skip"
+#: Stands for the instance of a method if a framework only creates it during the call.
+_UNKNOWN = object()
 
 
 class Decorated:
     """A function wrapped by one of coord's decorators. To invoke it, use `prepare` and then `call` or `call_async`."""
 
     def __init__(
-        self, fn: Any, decorator: str, injected: Sequence[str], name: Name = "", *, asynchronous: bool = False
+        self,
+        fn: Any,
+        decorator: str,
+        injected: Sequence[str],
+        name: Name = "",
+        *,
+        asynchronous: bool = False,
+        may_skip: bool = True,
     ) -> None:
         """Validate `fn`, and raise TypeError if the decorator cannot run it. Warn if `name` looks like a template.
 
         decorator: the decorator's name, for messages.
         injected: the parameters that the decorator supplies if `fn` declares them.
         asynchronous: the wrapper uses `call_async`, so `fn` may be a coroutine function.
+        may_skip: the wrapper can return None without calling `fn`.
         """
         self._method_type = type(fn) if isinstance(fn, classmethod | staticmethod) else None
         self._fn: Callable[..., Any] = fn.__func__ if self._method_type else fn
@@ -56,21 +71,24 @@ class Decorated:
         declared = signature_of(self._fn)
         (misuse.record_registered if decorator == "schedule" else misuse.record_guarded)(self._fn)
         self._wraps_generator = misuse.wraps_generator(self._fn)
-        self._injected = _injection_points(declared, injected, self.label)
-        self._shown = Signature([one for one in declared.parameters.values() if one.name not in self._injected])
+        #: The argument for the signature's `self`, if a framework has bound it and calls therefore omit it.
+        self._omitted = _omitted_instance(self._fn, declared)
+        self._injected = _injection_points(declared, injected, self.label, len(self._omitted))
+        self._shown = ShownSignature([one for one in declared.parameters.values() if one.name not in self._injected])
+        self._shown.function = self._fn
+        self._shown.may_skip = may_skip or any(hasattr(one, _MAY_SKIP) for one in (self._fn, implementation(self._fn)))
+        # An inner decorator's response model lacks `| None` if only this decorator can skip a call.
+        has_inner_model = isinstance(declared, ShownSignature) and declared.function is not None
+        self._replaces_signature = bool(self._injected) or has_inner_model
         # Another decorator may supply or consume arguments, and still show the signature of the function that it wraps.
         self._signature_is_exact = not any(hasattr(one, "__wrapped__") for one in (self._fn, implementation(self._fn)))
         if not self._signature_is_exact and _takes_other_positions(self._fn, declared):
             self._injected = dict.fromkeys(self._injected)
         if asynchronous and decorator != "schedule":  # the timer calls a regular function on its own thread
             _warn_of_blocking(self._fn, decorator)
-        #: The parameters to pass to the name function by keyword; None if it takes the same arguments as the call.
-        self._name_parameters: list[str] | None = None
         if callable(name):
             check_sync(name, f"{decorator}(name=...)")
-            name_parameters = signature_of(name).parameters
-            if all(one.kind in _NAMED and one.name in self._shown.parameters for one in name_parameters.values()):
-                self._name_parameters = list(name_parameters)
+            self._name_signature = signature_of(name)
         else:
             _warn_of_template(name, declared, decorator)
 
@@ -87,18 +105,72 @@ class Decorated:
         if not self._signature_is_exact and not callable(name):
             return name
         bind = self._shown.bind if self._signature_is_exact else self._shown.bind_partial
+        keywords = {key: value for key, value in keywords.items() if key not in self._injected}
         try:
-            bound = bind(*arguments, **{key: value for key, value in keywords.items() if key not in self._injected})
+            passed = bind(*arguments, **keywords)
         except TypeError as error:
             raise TypeError(f"{self.label}() was not called: {error}") from None
         if not callable(name):
             return name
+        passed.apply_defaults()
+        actual = passed
+        if self._omitted:
+            with suppress(TypeError):  # another decorator consumes an argument
+                actual = bind(*self._omitted, *arguments, **keywords)
+                actual.apply_defaults()
+        positional, named = self._name_arguments(passed, actual)
+        return check_result(name(*positional, **named), f"{self._decorator}(name=...)")
+
+    def _name_arguments(self, passed: BoundArguments, actual: BoundArguments) -> tuple[Sequence[Any], dict[str, Any]]:
+        """Return the arguments for the name function.
+
+        The order of the attempts must stay, or processes of different releases would compute different names.
+
+        passed: the arguments as the wrapper received them.
+        actual: the arguments as the function receives them, which includes an omitted instance.
+        """
+        wanted = self._name_signature.parameters
+        shown = self._shown.parameters
+        values = {key: value for key, value in actual.arguments.items() if value is not _UNKNOWN}
+        if all(one.kind in _NAMED and key in shown for key, one in wanted.items()):
+            return (), {key: value for key, value in values.items() if key in wanted}
+        values = {key: value for key, value in values.items() if shown[key].kind not in _VARIADIC}
+        has_rest = any(one.kind == Parameter.VAR_KEYWORD for one in wanted.values())
+        by_name = {key: value for key, value in (actual.kwargs | values).items() if has_rest or key in wanted}
+        attempts = [(passed.args, passed.kwargs)]
+        if has_rest or by_name:
+            attempts.append(((), by_name))
+        if values.keys() & _INSTANCES:
+            attempts.append((actual.args, actual.kwargs))
+        for positional, named in attempts:
+            try:
+                bound = self._name_signature.bind(*positional, **named)
+            except TypeError:
+                continue
+            return (bound.args, bound.kwargs) if self._realign(bound, values) else (positional, named)
+        return attempts[0]  # the name function raises the TypeError
+
+    def _realign(self, bound: BoundArguments, values: Mapping[str, Any]) -> bool:
+        """Give each of the name function's parameters the value of the same name. Return whether `bound` changed."""
+        wanted = bound.signature.parameters
+        given = {key: value for key, value in bound.arguments.items() if wanted[key].kind not in _VARIADIC}
+        wrong = [key for key in given if key in values and given[key] is not values[key]]
+        inner = getattr(self._fn, "__wrapped__", None)
+        is_only_bound = self._omitted and isinstance(self._fn, partial) and not hasattr(inner, "__wrapped__")
+        if not (self._signature_is_exact or is_only_bound):
+            # If another decorator supplies an argument, the positions are right and `values` is shifted. Only the
+            # instance of a method is certain.
+            instance = values.get("self", values.get("cls", _UNKNOWN))
+            wrong = [key for key in wrong if given[key] is instance or values[key] is instance]
+        if not wrong:
+            return False
         bound.apply_defaults()
-        if self._name_parameters is None:
-            result = _call_with_all(name, bound)
-        else:
-            result = name(**{key: value for key, value in bound.arguments.items() if key in self._name_parameters})
-        return check_result(result, f"{self._decorator}(name=...)")
+        for key, one in wanted.items():
+            if key in values and one.kind not in _VARIADIC:
+                bound.arguments[key] = values[key]
+            elif one.default is not one.empty and one.kind in _POSITIONAL:
+                bound.arguments[key] = one.default
+        return True
 
     def call(self, arguments: Sequence[Any], keywords: Mapping[str, Any], **values: Any) -> Any:
         """Call the function, and fill in its injected parameters from `values`.
@@ -123,7 +195,9 @@ class Decorated:
         # Partials and callable objects have no name for `update_wrapper` to copy.
         wrapper.__name__ = self.label.removesuffix(".__call__").rpartition(".")[2]
         update_wrapper(wrapper, self._fn)
-        if self._injected:
+        if self._shown.may_skip:
+            setattr(wrapper, _MAY_SKIP, True)
+        if self._replaces_signature:
             wrapper.__signature__ = self._shown  # type: ignore[attr-defined]
         if run is not None or hasattr(wrapper, "run"):
             _accept_any_keywords(wrapper)
@@ -155,29 +229,27 @@ class Decorated:
         """Return whether the function is defined in a class body and has `self` or `cls` as its first parameter."""
         scope = self.label.rpartition(".")[0]
         in_class = bool(scope) and not scope.endswith("<locals>")
-        return in_class and next(iter(self._shown.parameters), "") in ("self", "cls")
+        return in_class and next(iter(self._shown.parameters), "") in _INSTANCES
 
 
-def _call_with_all(name: Callable[..., str], bound: BoundArguments) -> str:
-    """Call a name function with all arguments of a call. Use keywords if it has `**rest` and rejects the positions."""
-    try:
-        return name(*bound.args, **bound.kwargs)
-    except TypeError:
-        declared = signature_of(name)
-        has_rest = any(one.kind == Parameter.VAR_KEYWORD for one in declared.parameters.values())
-        if not has_rest or _accepts(declared, bound):
-            raise
-    parameters = bound.signature.parameters
-    named = {key: value for key, value in bound.arguments.items() if parameters[key].kind not in _VARIADIC}
-    return name(**(bound.kwargs | named))
+def _omitted_instance(fn: Callable[..., Any], declared: Signature) -> tuple[object, ...]:
+    """Return the instance in a tuple if `fn` shows the signature of an unbound method, but is called without `self`.
 
+    Django's `method_decorator` passes such a partial of the bound method. The function from `as_view()` has the same
+    signature if `dispatch` is decorated, because it copies that method's `__wrapped__`.
+    """
+    first, second, *_ = *declared.parameters, "", ""
+    if first not in _INSTANCES or not hasattr(fn, "__wrapped__"):
+        return ()
 
-def _accepts(declared: Signature, bound: BoundArguments) -> bool:
-    try:
-        declared.bind(*bound.args, **bound.kwargs)
-    except TypeError:
-        return False
-    return True
+    def is_bound(layer: Any) -> bool:
+        return isinstance(layer, partial) and isinstance(layer.func, MethodType) and not layer.args
+
+    if is_bound(layer := unwrap(fn, stop=is_bound)):
+        shows_bound = isinstance(getattr(layer, "__wrapped__", layer.func), MethodType)
+        return () if shows_bound else (layer.func.__self__,)
+    is_view = hasattr(fn, "view_class") and second == "request"
+    return (_UNKNOWN,) if is_view else ()
 
 
 def _accept_any_keywords(job: Callable[..., Any]) -> None:
@@ -282,10 +354,11 @@ def ignoring_arguments(hook: Callable[..., Any]) -> Callable[..., object]:
     return wrapper
 
 
-def _injection_points(declared: Signature, names: Sequence[str], label: str) -> dict[str, int | None]:
+def _injection_points(declared: Signature, names: Sequence[str], label: str, omitted: int) -> dict[str, int | None]:
     """Return the position of each parameter that is listed in `names`, in declaration order.
 
-    The position is None unless one of the caller's positional arguments can follow the parameter.
+    The position is None unless one of the caller's positional arguments can follow the parameter. It does not
+    count the first `omitted` parameters.
     """
     parameters = list(declared.parameters.values())
     points: dict[str, int | None] = {}
@@ -295,7 +368,7 @@ def _injection_points(declared: Signature, names: Sequence[str], label: str) -> 
         if parameter.kind not in _NAMED:
             raise TypeError(f"Cannot decorate {label}, because `{parameter.name}` cannot be passed to it by keyword.")
         followed = any(later.kind in _POSITIONAL and later.name not in names for later in parameters[position:])
-        points[parameter.name] = position if followed else None
+        points[parameter.name] = position - omitted if followed else None
     return points
 
 
@@ -314,6 +387,8 @@ def _warn_of_blocking(fn: Callable[..., Any], decorator: str) -> None:
     # Moving the call to a thread would break a function that needs the event loop to create its awaitable. A lambda or
     # a wrapper usually returns a coroutine.
     inner = unwrap(implementation(fn), stop=is_async)
+    if getattr(inner, "__module__", "") == "django.utils.decorators":
+        return  # `method_decorator` tries each decorator on a regular function that it never calls
     if not is_async(fn) and not is_async(inner) and getattr(inner, "__name__", "") != "<lambda>":
         warnings.warn(
             f"{name_of(fn)} is not a coroutine function, so the async {decorator} decorator calls it on the event "

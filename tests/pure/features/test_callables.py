@@ -186,13 +186,48 @@ def test_a_name_function_gets_the_same_values_however_they_are_passed(name: Name
         (lambda *, customer, **rest: rest, {"amount": 5, "region": "eu", "note": "n"}),
         (lambda **all: all["customer"], 7),
         # These can take the call's positions.
-        (lambda customer, *_, **__: customer, 5),
-        (lambda customer, amount, region, **rest: (customer, rest), (5, {"note": "n"})),
+        (lambda first, *_, **__: first, 5),
+        (lambda customer, *rest, **__: (customer, rest), (7, (7, "eu"))),
+        (lambda customer, amount, region, **rest: (customer, rest), (7, {"note": "n"})),
     ],
 )
 def test_a_name_function_with_rest_gets_keywords_unless_it_can_take_the_positions(name: Name, expected: Any) -> None:
     run = decorator(name)(lambda hold, amount, customer, region="eu", **options: None).run
     assert run(5, 7, note="n")[0] == run(customer=7, amount=5, note="n")[0] == expected
+
+
+@pytest.mark.parametrize("inner", [lambda fn: fn, passthrough])
+@pytest.mark.parametrize(
+    "name",
+    [
+        lambda customer, *_: f"c/{customer}",
+        lambda customer, prefix="c": f"{prefix}/{customer}",
+        lambda *, customer, prefix="c": f"{prefix}/{customer}",
+        lambda _, customer: f"c/{customer}",
+    ],
+)
+def test_a_name_function_does_not_get_the_instance_in_place_of_an_argument(name: Name, inner: Any) -> None:
+    class Service:
+        @decorator(name)
+        @inner
+        def charge(self, customer: int, hold: str) -> None:
+            """Does nothing."""
+
+    assert Service().charge.run(7)[0] == Service().charge.run(customer=7)[0] == "c/7"
+
+
+def test_a_name_function_keeps_its_positions_if_an_inner_decorator_supplies_an_argument() -> None:
+    def work(database: str, customer: int, amount: int = 0) -> None:
+        """Does nothing."""
+
+    supplied = functools.wraps(work)(lambda *rest: work("db", *rest))
+    assert decorator(lambda customer, *_: customer)(supplied).run(7, 100)[0] == 7
+
+
+@pytest.mark.parametrize("name", [lambda client: client, lambda client="": client, lambda amount, client, x: client])
+def test_a_name_function_that_fits_neither_positions_nor_names_fails(name: Name) -> None:
+    with pytest.raises(TypeError, match="positional argument"):
+        decorator(name)(lambda amount, customer: None)(5, 7)
 
 
 def test_a_name_function_is_not_repeated_after_its_own_type_error() -> None:

@@ -1,0 +1,277 @@
+"""`locked`, `leader_only` and `once` as FastAPI, Django, Flask and Celery apply them."""
+
+import asyncio
+import inspect
+import sys
+import warnings
+from dataclasses import dataclass
+from typing import Annotated, Optional
+
+import pytest
+
+import coord.aio
+from coord.testing import in_memory
+
+pytestmark = pytest.mark.newest
+
+fastapi = pytest.importorskip("fastapi")
+pydantic = pytest.importorskip("pydantic")
+TestClient = pytest.importorskip("fastapi.testclient").TestClient
+
+ROW = {"name": "acme", "note": "private"}
+PUBLIC = {"name": "acme"}
+
+
+class Customer(pydantic.BaseModel):
+    name: str
+
+
+@dataclass
+class Plain:
+    name: str
+
+
+class Row:
+    """Like an ORM class."""
+
+
+@dataclass
+class WithRow:
+    row: Row
+
+
+@dataclass
+class WithUndefined:
+    row: "Undefined"  # noqa: F821
+
+
+class WithoutSchema(pydantic.BaseModel, arbitrary_types_allowed=True):
+    row: Row
+
+
+@pytest.fixture
+def here(tmp_path):
+    here = coord.aio.from_env(data_dir=tmp_path, registry=None)
+    with in_memory(here.sync):
+        here.sync.start()
+        yield here
+        here.sync.stop()
+
+
+def post(endpoint, times=1, **options):
+    """Return the body of the last response, and the schema of the route's response."""
+    app = fastapi.FastAPI()
+    app.post("/", **options)(endpoint)
+    with TestClient(app) as client:
+        bodies = [client.post("/").json() for _ in range(times)]
+    return bodies[-1], app.openapi()["paths"]["/"]["post"]["responses"]["200"]["content"]["application/json"]["schema"]
+
+
+def returning(annotation, result=ROW):
+    def endpoint(hold: "Undefined"):  # noqa: F821
+        return result
+
+    endpoint.__annotations__["return"] = annotation
+    return endpoint
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize(
+    ("decorator", "parameter", "options", "may_skip"),
+    [
+        ("locked", "hold", {}, False),
+        ("locked", "hold", {"on_busy": "skip"}, True),
+        ("leader_only", "leadership", {}, True),
+        ("once", "key", {"key": "k"}, True),
+    ],
+)
+def test_an_endpoint_keeps_its_response_model(here, is_async, decorator, parameter, options, may_skip):
+    def endpoint(**injected):
+        return ROW
+
+    async def async_endpoint(**injected):
+        return ROW
+
+    fn = async_endpoint if is_async else endpoint
+    parameters = [inspect.Parameter(parameter, inspect.Parameter.KEYWORD_ONLY)]
+    fn.__signature__ = inspect.Signature(parameters, return_annotation=Customer)
+    body, schema = post(getattr(here if is_async else here.sync, decorator)("name", **options)(fn))
+    assert body == PUBLIC
+    assert "Customer" in str(schema)
+    assert ("null" in str(schema)) is may_skip
+
+
+@pytest.mark.parametrize(
+    "annotation",
+    [Plain, "Customer", "Plain | None", Optional["Customer"], Annotated[Customer, "x"], list["Customer"], list[Plain]],
+    ids=str,
+)
+def test_the_forms_of_a_response_model(here, annotation):
+    is_list = str(annotation).startswith("list")
+    body, _ = post(here.sync.locked("name", on_busy="skip")(returning(annotation, [ROW] if is_list else ROW)))
+    assert body == ([PUBLIC] if is_list else PUBLIC)
+
+
+@pytest.mark.parametrize(
+    "annotation",
+    [
+        *(dict | fastapi.responses.RedirectResponse, Customer | fastapi.Response, Row, list[Row], int, None, list),
+        *(WithRow, WithUndefined, WithoutSchema, "Undefined", list["Undefined"], "not a type!", "1 / 0"),  # noqa: F821
+    ],
+    ids=str,
+)
+def test_any_other_annotation_stays_hidden(here, annotation):
+    assert post(here.sync.locked("name")(returning(annotation))) == (ROW, {})
+
+
+def test_the_route_s_own_response_model_wins(here):
+    assert post(here.sync.locked("name")(returning(Customer)), response_model=None) == (ROW, {})
+
+
+def test_an_endpoint_without_an_injected_parameter_keeps_its_annotation(here):
+    def endpoint() -> Customer:
+        return ROW
+
+    assert inspect.signature(here.sync.once("name", key="k")(endpoint)) == inspect.signature(endpoint)
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_a_call_that_either_of_two_decorators_skips_returns_null(here, order):
+    def endpoint(leadership) -> Customer:
+        return ROW
+
+    for decorate in [here.sync.leader_only("name", otherwise="raise"), here.sync.once("job", key="k")][::order]:
+        endpoint = decorate(endpoint)
+    assert inspect.signature(endpoint).return_annotation == Customer | None
+
+
+def test_a_skipped_job_returns_null(here):
+    assert post(here.sync.once("name", key="k")(returning(Customer)), times=2)[0] is None
+
+
+def test_a_function_may_be_decorated_before_fastapi_is_imported(here, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.delitem(sys.modules, "fastapi")
+        endpoint = here.sync.locked("name")(returning(Plain))
+        assert inspect.signature(endpoint).return_annotation is inspect.Signature.empty
+    assert post(endpoint)[0] == PUBLIC
+
+
+def test_methods_as_endpoints_and_dependencies(here):
+    class Service:
+        @here.locked(lambda customer, *_: f"c/{customer}")
+        async def __call__(self, hold, customer: int = 7) -> Row:
+            return hold.name
+
+        @here.sync.once("job", key="k")
+        def job(self, key) -> "Customer":
+            return ROW
+
+    def endpoint(name: Annotated[str, fastapi.Depends(Service())]):
+        return name
+
+    assert post(endpoint)[0] == "c/7"
+    assert post(Service().job)[0] == PUBLIC
+
+
+class Request:
+    method = "POST"
+    user = "ada"
+
+
+#: Each of these returns "ada/7" for a view that is called with a `Request` and `pk=7`.
+VIEW_NAMES = [
+    lambda request, pk: f"{request.user}/{pk}",
+    lambda pk, request: f"{request.user}/{pk}",
+    lambda self, pk: f"{self.request.user}/{pk}",
+    lambda pk, **rest: f"{rest['request'].user}/{pk}",
+    lambda request, *_, **__: f"{request.user}/7",
+    lambda _, request, pk: f"{request.user}/{pk}",
+]
+
+
+@pytest.mark.parametrize("name", VIEW_NAMES)
+@pytest.mark.parametrize("decorator", ["locked", "once"])
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("directly", [False, True])
+def test_a_django_view_s_method(here, name, decorator, is_async, directly):
+    method_decorator = pytest.importorskip("django.utils.decorators").method_decorator
+    names = []
+
+    def recorded(*arguments, **keywords):
+        names.append(name(*arguments, **keywords))
+        return names[-1]
+
+    recorded.__signature__ = inspect.signature(name)
+    options = {"key": "k"} if decorator == "once" else {}
+    decorate = getattr(here if is_async else here.sync, decorator)(recorded, **options)
+
+    def method(self, hold, request, pk):
+        return hold.token > 0, request.user, pk
+
+    async def async_method(self, hold, request, pk):
+        return method(self, hold, request, pk)
+
+    with warnings.catch_warnings():
+        warnings.simplefilter("error")
+
+        class Order(pytest.importorskip("django.views").View):
+            post = (decorate if directly else method_decorator(decorate))(async_method if is_async else method)
+
+    result = Order.as_view()(Request(), pk=7)
+    assert (asyncio.run(result) if is_async else result) == (True, "ada", 7)
+    assert names == ["ada/7"]
+
+
+@pytest.mark.parametrize("name", [lambda first, **rest: f"{first.user}/{rest['pk']}", lambda r, pk: f"{r.user}/{pk}"])
+def test_other_name_functions_get_the_arguments_that_method_decorator_passes(here, name):
+    method_decorator = pytest.importorskip("django.utils.decorators").method_decorator
+
+    class Order:
+        @method_decorator(here.sync.locked(name))
+        def post(self, request, pk, hold):
+            return hold.name
+
+    assert Order().post(Request(), pk=7) == "ada/7"
+
+
+@pytest.mark.parametrize("name", [*VIEW_NAMES[:2], lambda pk: f"ada/{pk}", lambda request: f"{request.user}/7"])
+@pytest.mark.parametrize("place", ["dispatch", "as_view", "as_view of a decorated dispatch"])
+def test_a_whole_django_view(here, name, place):
+    method_decorator = pytest.importorskip("django.utils.decorators").method_decorator
+    exempt = pytest.importorskip("django.views.decorators.csrf").csrf_exempt
+    locked = here.sync.locked(name)
+
+    class Order(pytest.importorskip("django.views").View):
+        def post(self, request, pk):
+            return here.sync.lock("ada/7").locked()
+
+    if place != "as_view":
+        method_decorator([locked, exempt] if place == "dispatch" else exempt, name="dispatch")(Order)
+    view = Order.as_view() if place == "dispatch" else locked(Order.as_view())
+    assert view(Request(), pk=7) is True
+
+
+def test_the_decorators_of_a_flask_view(here):
+    app = pytest.importorskip("flask").Flask("shop")
+
+    class Order(pytest.importorskip("flask.views").MethodView):
+        decorators = (here.sync.locked(lambda pk: f"order/{pk}"),)
+
+        def post(self, shop, pk):
+            return [here.sync.lock("order/7").locked()]
+
+    app.add_url_rule("/<shop>/<pk>", view_func=Order.as_view("order"))
+    assert app.test_client().post("/acme/7").json == [True]
+
+
+@pytest.mark.parametrize("name", [lambda customer: f"c/{customer}", lambda customer, *_: f"c/{customer}"])
+def test_a_bound_celery_task(here, name):
+    app = pytest.importorskip("celery").Celery("shop", set_as_current=False)
+
+    @app.task(bind=True, shared=False)
+    @here.sync.locked(name)
+    def charge(self, hold, customer) -> Customer:
+        return hold.name
+
+    assert charge.apply((7,)).get() == charge.apply((), {"customer": 7}).get() == "c/7"

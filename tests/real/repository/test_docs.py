@@ -206,8 +206,23 @@ def test_blocking_work_ends_before_the_handover(workdir: Path) -> None:
     assert forked_output(HAND_OVER.format(code=code), workdir).endswith("fetched\nsucceeded\n")
 
 
+@pytest.mark.parametrize("on_windows", [False, True])
+def test_a_signal_inside_a_hook_lets_its_cleanup_finish(on_windows: bool, workdir: Path) -> None:
+    page = read("asyncio")
+    code = blocks(page)[3].replace("await asyncio.Event()", "signal.raise_signal(15); await asyncio.Event()")
+    if on_windows:
+        (call,) = re.findall(r"let the handler call `(.+?)`", page)
+        handler = f"loop = asyncio.get_running_loop(); signal.signal(15, lambda *_: {call})"
+        code = re.sub(r"asyncio.+add_signal_handler.+", handler, code)
+    check = """
+with coord.from_env(data_dir="shared") as again:
+    print(again.config.get("checkpoint", linearizable=True))
+"""
+    assert forked_output(code + check, workdir) == "42\n"
+
+
 def test_the_code_for_asyncio(workdir: Path) -> None:
-    lifespan, _, shards = blocks(read("asyncio"))
+    lifespan, _, shards, _ = blocks(read("asyncio"))
     for position in (1, 2):  # the second run continues from the checkpoint
         assert re.fullmatch(rf"{{0: '.+'}}\n{position}\n", forked_output(shards, workdir))
     assert (

@@ -136,19 +136,19 @@ def is_awaited() -> bool:
     return process is not None and process == os.getpid()
 
 
-#: The threads that wait for a task of asyncio, each with a function that returns whether it is called on that task's
-#: event loop, and one that returns the task's coroutine.
+#: The threads that wait for a task of asyncio, each with a function that returns whether that task needs the calling
+#: thread, as it needs its event loop, and one that returns the task's coroutine.
 _task_waits: dict[int, tuple[Callable[[], bool], Callable[[], object]]] = {}
 
 
 @contextmanager
-def waiting_for_task(is_on_its_loop: Callable[[], bool], find_coroutine: Callable[[], object]) -> Iterator[None]:
+def waiting_for_task(is_needed: Callable[[], bool], find_coroutine: Callable[[], object]) -> Iterator[None]:
     """Mark the current thread as waiting for an asyncio task.
 
     The thread cannot continue while that task's event loop is blocked.
     """
     number = threading.get_ident()
-    _task_waits[number] = is_on_its_loop, find_coroutine
+    _task_waits[number] = is_needed, find_coroutine
     try:
         yield
     finally:
@@ -156,9 +156,9 @@ def waiting_for_task(is_on_its_loop: Callable[[], bool], find_coroutine: Callabl
 
 
 def needs_caller(thread: int | None) -> bool:
-    """Return whether `thread` is waiting for a task on the caller's event loop."""
-    is_on_its_loop, _ = _task_waits.get(thread or 0, (None, None))
-    return is_on_its_loop is not None and is_on_its_loop()
+    """Return whether `thread` is waiting for a task that runs on the caller's event loop, or awaits the caller."""
+    is_needed, _ = _task_waits.get(thread or 0, (None, None))
+    return is_needed is not None and is_needed()
 
 
 def coroutine_awaited_by(thread: int) -> object:

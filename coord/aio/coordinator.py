@@ -140,12 +140,16 @@ class Coordinator:
         """Finish the running work, end the session and close all connections. Completes even if the task is cancelled.
 
         See `coord.Coordinator.stop` for `timeout`.
+
+        A call from an async hook, or from a task that the hook has started, does not wait for that hook. That includes
+        a task from a `signal.signal` handler that has interrupted the hook, so let the event loop handle signals.
         """
         started, timeout = clock(), in_seconds(timeout)
         closing.exempt_enclosing(self._caller)
         before = Cancellations.of(this_task())
+        stop = elections.on_behalf_of_cleanup(on_behalf_of_task(self.sync.stop))
         try:
-            await self._bridge.end_work(on_behalf_of_task(self.sync.stop), timeout)
+            await self._bridge.end_work(stop, timeout)
             seconds = coordinators.backend_of(self.sync).stop_seconds if timeout is None else timeout
             await wait_for_recovery(self.transactions, seconds - (clock() - started))
         except asyncio.CancelledError as error:

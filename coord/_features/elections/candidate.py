@@ -109,6 +109,8 @@ class Candidate(Owner):
         self._has_volunteered = False
         #: Counts the calls of `resign` and `close`, for a `run` that cannot campaign yet.
         self._resignations = 0
+        #: `resign` or `close` was called since the last `volunteer`, or the last start of an async `run`.
+        self.has_resigned = False
         #: The candidate campaigns again after each restart of the coordinator.
         self._survives_restart = False
         #: `close` is permanent, but a restart reopens a candidate that the stop has closed.
@@ -178,6 +180,7 @@ class Candidate(Owner):
         with self.campaign.condition:
             self._check_open()
             self._has_volunteered = True
+            self.has_resigned = False
             if caller.loop is None or self.origin is Origin.ON_LEADER:
                 self._survives_restart = True
                 caller.register(self, keep=True)
@@ -193,6 +196,7 @@ class Candidate(Owner):
             self._mark_used()
         self._survives_restart = False
         self._resignations += 1
+        self.has_resigned = True
         return self.resign_until_restart(cause, successor)
 
     def start_waiter(self) -> Callable[[], bool]:
@@ -211,8 +215,11 @@ class Candidate(Owner):
         return term is None or self.stuck.await_release(term)
 
     @contextmanager_with_backstop
-    def occupied(self, *, repeats: bool) -> Generator[Loop, None, None]:
-        """Campaign for one call of `run` or `lead`, and resign when that call ends for any reason."""
+    def occupied(self, *, repeats: bool, resumes: bool = False) -> Generator[Loop, None, None]:
+        """Campaign for one call of `run` or `lead`, and resign when that call ends for any reason.
+
+        resumes: the call is one term of an async `run`, so it must not undo a resignation between two terms.
+        """
         loop = self._caller.running_loop()
         loop.check()
         call = _Call(repeats)
@@ -226,7 +233,8 @@ class Candidate(Owner):
                             "candidate."
                         )
                     self._call = call
-                    self._want()
+                    if not (resumes and self.has_resigned):
+                        self._want()
                 self._attach(loop)
                 yield loop
             finally:

@@ -205,7 +205,8 @@ class Election:
         started, left = self._caller.try_start(seconds) if seconds else (True, 0.0)
         if not started:
             raise LockTimeout(f"election {self.name!r} was not won in time. {self._caller.still_starting()}")
-        with self._candidate.occupied(repeats=self._async_runs > 0) as loop:
+        is_in_run = self._async_runs > 0
+        with self._candidate.occupied(repeats=is_in_run, resumes=is_in_run) as loop:
             term = self._await_term(loop, left or 0.0)
             if term is None:
                 raise self._not_elected(seconds)
@@ -356,6 +357,12 @@ def is_campaigning(election: Election) -> bool:
     return election._candidate.campaign.is_wanted
 
 
+def is_closed(election: Election) -> bool:
+    """Return whether the application has closed the candidate, or has started to stop its coordinator."""
+    loop = election._campaign.loop
+    return election._candidate.is_closed or (loop is not None and loop.stop_state.is_finishing)
+
+
 def happened_to(election: Election) -> Happened:
     """Return the events in the term of the `lead` block that is open."""
     campaign = election._candidate.campaign
@@ -372,6 +379,7 @@ def record_if_crash(election: Election, error: BaseException) -> None:
 @contextmanager
 def leading_repeatedly(election: Election) -> Generator[None, None, None]:
     """Let the `lead` blocks inside this block accept transfers, because the caller campaigns again after each."""
+    election._candidate.has_resigned = False
     election._async_runs += 1
     try:
         yield

@@ -9,12 +9,14 @@ from contextlib import (
     AbstractContextManager,
     ContextDecorator,
     ExitStack,
+    suppress,
 )
 from contextvars import copy_context
 from functools import partial
 from inspect import isasyncgenfunction, isawaitable, isgeneratorfunction, unwrap
 from types import TracebackType
 from typing import Any, TypeVar
+from weakref import WeakMethod
 
 from coord._features.callables import signature_of
 from coord._features.calls.caller import Caller, CallerVar
@@ -26,8 +28,9 @@ from coord._process import shutdown
 from coord._records.work import Work
 
 Wrapper = TypeVar("Wrapper", bound=Callable[[Work], AbstractContextManager[object]])
+_Wrapper = Callable[[Work], AbstractContextManager[object]]
 #: The wrappers of background work, outermost first.
-_WRAPPERS: CallerVar[list[Callable[[Work], AbstractContextManager[object]]]] = CallerVar(list, per_lifetime=False)
+_WRAPPERS: CallerVar[list[_Wrapper | WeakMethod[_Wrapper]]] = CallerVar(list, per_lifetime=False)
 
 _REMEDY = (
     "Pass a function that takes a coord.Work and returns a synchronous context manager, such as a generator function "
@@ -45,6 +48,21 @@ def add_wrapper(caller: Caller, wrapper: Callable[[Work], AbstractContextManager
         raise TypeError(f"wrap_work cannot use {wrapper!r}, because {problem}. {_REMEDY}")
     if wrapper not in _WRAPPERS.get(caller):
         _WRAPPERS.get(caller).append(wrapper)
+
+
+def add_weak_wrapper(caller: Caller, method: _Wrapper) -> None:
+    """Add a bound method like `add_wrapper`, but only for as long as its object is alive."""
+    wrappers = _WRAPPERS.get(caller)
+    for each in wrappers.copy():
+        if _resolved(each) is None:
+            with suppress(ValueError):  # another thread has removed it
+                wrappers.remove(each)
+    if WeakMethod(method) not in wrappers:
+        wrappers.append(WeakMethod(method))
+
+
+def _resolved(wrapper: _Wrapper | WeakMethod[_Wrapper]) -> _Wrapper | None:
+    return wrapper() if isinstance(wrapper, WeakMethod) else wrapper
 
 
 def _problem_of(wrapper: Any) -> str:
@@ -89,7 +107,10 @@ class WorkCall:
         report: logs an exception of the function or a wrapper. It is called once for each exception, before the
             surrounding wrappers exit.
         """
-        self._wrappers, self._work, self._check, self._report = tuple(_WRAPPERS.get(caller)), work, check, report
+        self._wrappers = tuple(each for each in map(_resolved, _WRAPPERS.get(caller).copy()) if each is not None)
+        self._work = work
+        self._check = check
+        self._report = report
         self._reported: BaseException | None = None
 
     def run_hook(self, hook: Callable[..., object], what: str, leadership: object, *arguments: object) -> None:

@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING, Any
 
 from flask import Blueprint, current_app, request
 
-from coord._features.calls.caller import caller_of
+from coord._features.calls.caller import CallerVar, caller_of
 from coord._features.usage import misuse
+from coord._features.work import add_weak_wrapper
 from coord._platform import forks
 from coord._process import frameworks, server
 from coord.contrib._mount import PAGES, REFUSED, Mount, check_authorize, routed, user_in
@@ -29,6 +30,8 @@ if TYPE_CHECKING:
 
 #: The name that Granian gives to the process or thread of a worker.
 _GRANIAN = "granian-worker"
+#: Keeps the latest application's extension alive. Its jobs need it even if the program drops the application.
+_LATEST: CallerVar[Coord | None] = CallerVar(lambda: None, per_lifetime=False)
 
 
 class Coord:
@@ -51,11 +54,16 @@ class Coord:
             self.init_app(app)
 
     def init_app(self, app: Flask) -> None:
-        """Register the extension. Background work runs in the context of the latest `app`. Never blocks."""
+        """Register the extension. Background work runs in the context of the latest `app`. Never blocks.
+
+        The coordinator keeps only its latest application alive. If earlier applications have their own `Coord`, their
+        contexts surround the latest one until they are garbage-collected.
+        """
         self._app = app
         self._has_checked_views = False
         app.extensions["coord"] = self
-        self.here.wrap_work(self._app_context)
+        add_weak_wrapper(self._caller, self._app_context)
+        _LATEST.set(self._caller, self)
         app.run = self._serving(app.run)
         # Unlike a `before_request` function, this runs even if an earlier one returns a response.
         app.url_value_preprocessor(self._on_request)

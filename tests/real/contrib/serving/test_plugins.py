@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import sys
+import weakref
 from contextlib import asynccontextmanager
 
 import pytest
 
 import coord
 import coord.aio
+import coord.testing
+from coord._features import work
 from coord._features.calls.caller import caller_of
 from coord._features.coordinator import backend_of
 from coord._process import frameworks
@@ -175,6 +179,32 @@ def test_flask_serves_from_the_first_real_request_on_an_unknown_server(here, out
     assert not names
     app.test_client().get("/", environ_base={"SERVER_SOFTWARE": "waitress"})
     until(lambda: names == ["shop"])
+
+
+def test_flask_keeps_only_the_latest_application_alive_and_enters_each_live_one(here):
+    flask = pytest.importorskip("flask")
+    from coord.contrib.flask import Coord
+
+    steps = []
+    job = here.schedule("report", "0 2 * * *")(lambda: steps.append(f"ran in {flask.current_app.name}"))
+
+    def create_app(name, extension=None):
+        app = flask.Flask(name)
+        app.teardown_appcontext(lambda error: steps.append(f"left {name}"))
+        (extension or Coord(here)).init_app(app)
+        return app
+
+    kept = create_app("replaced")
+    kept = create_app("kept", kept.extensions["coord"])
+    dropped = [weakref.ref(create_app("dropped")) for _ in range(3)]
+    create_app("latest")
+    gc.collect()
+    assert [reference() for reference in dropped] == [None] * 3
+    with coord.testing.in_memory(here, serve=False):
+        job.trigger()
+    assert steps == ["ran in latest", "left latest", "left kept"]
+    create_app("next")
+    assert len(work._WRAPPERS.get(caller_of(here))) <= 3
 
 
 FLASK = """

@@ -18,14 +18,9 @@ from coord._process import gunicorn, uwsgi
 from coord._process.instances import instances
 from coord._process.who_serves import Role
 
+_CELERY_POOLS = "billiard.pool", "celery.concurrency.asynpool"
 #: The modules whose processes run tasks for their parent.
-_POOLS = (
-    "multiprocessing.pool",
-    "multiprocessing.managers",
-    "concurrent.futures.process",
-    "billiard.pool",
-    "celery.concurrency.asynpool",
-)
+_POOLS = "multiprocessing.pool", "multiprocessing.managers", "concurrent.futures.process", *_CELERY_POOLS
 #: Django's built-in commands except runserver, and two others that end by themselves. A custom command may be a worker.
 _DJANGO_COMMANDS = frozenset(
     """changepassword check clearsessions collectstatic compilemessages coord createcachetable createsuperuser dbshell
@@ -39,6 +34,13 @@ _TEST_RUNNERS = ("unittest", "nose2", "nosetests", "_jb_unittest_runner.py")
 _POSSIBLE_TEST_RUNNERS = ("trial", "green", "behave", "ward")
 
 SINGLE_JOB = Role("child", "it runs a single RQ job")
+#: Celery's time limits kill a pool process with any work that it runs, so the advice must not be to serve there.
+_CELERY_CHILD = Role(
+    "child",
+    "it is a pool process",
+    "leave it to the worker's main process instead, where coord.contrib.celery.serve starts it once the worker has "
+    "connected to its broker",
+)
 
 
 def _program() -> str:
@@ -109,7 +111,9 @@ def master() -> Role | None:
 def _task_child() -> Role | None:
     for name in ("multiprocessing.process", "billiard.process"):
         if (process := imported(name)) is not None and _target_module(process.current_process()) in _POOLS:
-            return Role("child", "it is a pool process")
+            # billiard also sets the current process of `multiprocessing`, so `name` does not identify the pool.
+            is_celery = imported("celery") and _target_module(process.current_process()) in _CELERY_POOLS
+            return _CELERY_CHILD if is_celery else Role("child", "it is a pool process")
     # A spawned child receives its target only after it has imported the main module. A fork server never gets one.
     if (process := imported("multiprocessing.process")) is not None and process.parent_process() is None:
         main = getattr(sys.modules.get("__main__"), "__name__", "")

@@ -12,6 +12,8 @@ from enum import IntEnum, auto
 from typing import Literal, NamedTuple
 
 START_ADVICE = "call start() or wait(), or use a plugin from coord.contrib, which may wait for the first request"
+BROKER_REASON = "the Celery plugin waits until the worker has connected to its broker"
+BROKER_ADVICE = "check that the broker is reachable"
 
 
 class Evidence(IntEnum):
@@ -38,6 +40,8 @@ class Role(NamedTuple):
     kind: Kind
     #: A clause for log messages.
     reason: str
+    #: `Decision.advice` for a master or a child with a handle from `coord.from_env`.
+    advice: str = "call start() in it"
 
 
 class Facts(NamedTuple):
@@ -55,6 +59,8 @@ class Facts(NamedTuple):
     has_only_inherited: bool = False
     #: COORD_SERVE is set, so the `serve` argument has no effect.
     has_variable: bool = False
+    #: The Celery plugin will start the work when the worker is ready.
+    awaits_broker: bool = False
 
 
 class Decision(NamedTuple):
@@ -86,11 +92,13 @@ def decide(facts: Facts) -> Decision:
         if facts.evidence is Evidence.STARTED:
             return Decision(True, "it has been started")
         if role and role.kind in ("master", "child"):  # they inherit COORD_SERVE, and load the plugin
-            return Decision(False, role.reason, advice="call start() in it")
+            return Decision(False, role.reason, advice=role.advice)
         if facts.setting:
             return Decision(True, "it has COORD_SERVE=1 or serve=True")
         if facts.evidence is Evidence.LOADED and not role and not facts.is_other_program:
             return Decision(True, "it has loaded an application with a plugin")
+        if facts.awaits_broker:
+            return Decision(False, BROKER_REASON, advice=BROKER_ADVICE)
         reason = "start() has not been called, and no plugin has seen a server or a request"
         return Decision(False, reason, advice=START_ADVICE)
 

@@ -16,6 +16,8 @@ Older releases read and write only the first two items.
 from __future__ import annotations
 
 import hashlib
+import sys
+from contextlib import suppress
 from datetime import datetime, tzinfo
 from typing import Any
 
@@ -46,6 +48,8 @@ def serve(app: Any, here: Handle | str) -> None:
     Pool processes, beat, other commands and programs that send tasks do not serve. A warm shutdown starts no more runs,
     and lets the running work finish. If the group is unavailable, the worker logs a warning and keeps retrying.
 
+    The work starts once the worker has connected to its broker.
+
     here: a result of `coord.from_env` or `coord.open`, or its import path, such as "coordination:here". Raises
         TypeError for any other object.
     """
@@ -53,13 +57,23 @@ def serve(app: Any, here: Handle | str) -> None:
         restartable(here)
     started: list[Coordinator] = []
 
+    def on_setup(instance: Any, **details: object) -> None:
+        if instance.app is app:
+            # An import before the pool forks could start a coordinator that the pool cannot use. A module that has not
+            # been imported has declared no work to warn about, and `on_ready` reports a wrong path.
+            with suppress(Exception):
+                found = symbol_by_name(here, imp=lambda name, **options: sys.modules[name])
+                caller_of(restartable(found)).serving.awaits_broker = True
+
     def on_ready(sender: Any, **details: object) -> None:
         if sender.app is app:
             for task in app.tasks.values():
                 misuse.record_registered(getattr(task, "__wrapped__", task.run))
             started.append(restartable(_imported(here)))
-            caller_of(started[-1]).serving.suspend("")
-            serve_in_background(caller_of(started[-1]))
+            caller = caller_of(started[-1])
+            caller.serving.suspend("")
+            serve_in_background(caller)
+            caller.serving.awaits_broker = False
 
     def on_shutting_down(**details: object) -> None:
         # The remaining tasks may still use the coordinator, so it stops later.
@@ -70,6 +84,7 @@ def serve(app: Any, here: Handle | str) -> None:
         while started:
             started.pop().stop()
 
+    signals.celeryd_after_setup.connect(on_setup, weak=False)
     signals.worker_ready.connect(on_ready, weak=False)
     signals.worker_shutting_down.connect(on_shutting_down, weak=False)
     signals.worker_shutdown.connect(on_shutdown, weak=False)

@@ -21,7 +21,7 @@ from coord._platform import forks, variables
 from coord._platform.clock import clock
 from coord._platform.logs import Log
 from coord._process import delayed, frameworks, gunicorn, uwsgi
-from coord._process.who_serves import START_ADVICE, Decision, Evidence, Facts, decide
+from coord._process.who_serves import BROKER_ADVICE, BROKER_REASON, START_ADVICE, Decision, Evidence, Facts, decide
 from coord._records.work import Work, description_of
 from coord.errors import ConfigurationError, CoordError
 
@@ -77,6 +77,8 @@ class Serving:
         self._startup_deadlines: dict[int, float] = {}
         #: An ASGI plugin is waiting for the startup of the application's lifespan.
         self.is_in_lifespan_startup = False
+        #: The Celery plugin is waiting for its worker to become ready.
+        self.awaits_broker = False
         self.test_kit: KitMode | None = None
         #: Returns the unserved work without starting the coordinator, or raises CoordError. None for a Node.
         self.ask_group: Callable[[], list[str]] | None = None
@@ -203,7 +205,9 @@ class Serving:
                 work = self.ask_group()
                 subject = "No process"
         if work and self.evidence is Evidence.NONE and self._loop is None:
-            _log.warning(_UNSERVED, subject, ", ".join(work), name, "its coordinator has not started", START_ADVICE)
+            reason = BROKER_REASON if self.awaits_broker else "its coordinator has not started"
+            advice = BROKER_ADVICE if self.awaits_broker else START_ADVICE
+            _log.warning(_UNSERVED, subject, ", ".join(work), name, reason, advice)
 
     def suspend(self, reason: str) -> None:
         """Start no work until this is called with an empty `reason`. Safe in a signal handler."""
@@ -231,6 +235,7 @@ class Serving:
             role=frameworks.role(),
             is_other_program=self.explicit and frameworks.is_other_program(),
             has_only_inherited=self.has_only_inherited and forks.is_multiprocessing_child(),
+            awaits_broker=self.awaits_broker,
         )
 
     def add(self, work: ServedWork, loop: Loop) -> None:

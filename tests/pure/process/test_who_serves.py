@@ -27,7 +27,7 @@ CONDITIONS = {
 ROLES = [None, *(Role(kind, f"it is a {kind}") for kind in get_args(Kind))]
 FLAG = (False, True)
 EVERY_CASE = [
-    Facts(*values) for values in product(("", "it stops"), Evidence, (None, *FLAG), FLAG, ROLES, FLAG, FLAG, FLAG)
+    Facts(*values) for values in product(("", "it stops"), Evidence, (None, *FLAG), FLAG, ROLES, FLAG, FLAG, FLAG, FLAG)
 ]
 #: The effect of each step that the advice may contain.
 STEPS = {
@@ -35,6 +35,7 @@ STEPS = {
     "remove that argument": lambda facts: facts if facts.has_variable else facts._replace(setting=None),
     "pass serve=True": lambda facts: facts if facts.has_variable else facts._replace(setting=True),
     "call start()": lambda facts: facts._replace(evidence=max(facts.evidence, Evidence.STARTED)),
+    "the broker is reachable": lambda facts: facts._replace(evidence=max(facts.evidence, Evidence.STARTED)),
     "as `coord worker`": lambda facts: facts._replace(evidence=Evidence.DEDICATED),
 }
 

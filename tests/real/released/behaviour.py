@@ -34,7 +34,14 @@ _SETTINGS = {
 #: 5 s, so the limit is close to 20 s to leave them the widest margin.
 _GRACE_SECONDS = 19.0
 #: For each word in a program's source, the optional module that the program then needs.
-_MODULES = {"flask": "flask", "gevent": "gevent", "playwright": "playwright", "postgresql": "psycopg"}
+_MODULES = {
+    "celery": "celery",
+    "flask": "flask",
+    "gevent": "gevent",
+    "gunicorn": "gunicorn",
+    "playwright": "playwright",
+    "postgresql": "psycopg",
+}
 
 #: This logger reports each kind of mistake once, so its warnings are counted. Other counts can depend on timing.
 _USAGE = "coord.usage WARNING"

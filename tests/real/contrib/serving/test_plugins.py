@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import re
 import sys
 import weakref
 from contextlib import asynccontextmanager
@@ -239,6 +240,48 @@ def test_celery_beat_leads_without_serving(here, caplog):
     until(lambda: beat._leadership and "No process serves" in caplog.text)
     beat.close()
     assert not ran
+
+
+CELERY = """
+import os
+import celery, coord, coord.contrib.celery
+from coord._features import unserved
+from coord._process.coordinators import serving
+
+here = coord.from_env(data_dir=os.environ["DATA"])
+app = celery.Celery("shop", broker=f"amqp://127.0.0.1:{os.environ['BROKER_PORT']}")
+app.conf.worker_log_format = "%(processName)s: %(message)s"
+coord.contrib.celery.serve(app, "shop:here")
+coord.contrib.celery.serve(app, "imported_when_ready:here")
+if os.environ["WATCHES"] == "True":
+    here.config.watch("flags/", callback=print)
+
+@celery.signals.celeryd_after_setup.connect
+def declare(**details):  # with this short delay, an earlier declaration could be reported before the worker's setup
+    serving.UNSERVED_SECONDS = 0.3
+    unserved._TIMEOUT_SECONDS = 0.1
+    here.on_leader(print)
+"""
+
+
+@pytest.mark.parametrize("watches", [True, False])
+def test_celery_without_a_broker_reports_that_reason(directory, monkeypatch, watches):
+    pytest.importorskip("celery")
+    (directory / "shop.py").write_text(CELERY)
+    (directory / "imported_when_ready.py").write_text("open('imported', 'w').close()")
+    monkeypatch.chdir(directory)
+    monkeypatch.setenv("WATCHES", str(watches))
+    monkeypatch.setenv("BROKER_PORT", str(free_port()))
+    with Server(directory, "celery", "-A", "shop", "worker", "--concurrency", "1") as server:
+
+        def warning(process):
+            return until(lambda: re.search(f"{process}.*declares this work.*", server.log()))[0]
+
+        assert "has connected to its broker. If this process should run it, check that" in warning("MainProcess")
+        if watches:  # without a watch, a pool process does not connect
+            assert "leave it to the worker's main process" in warning("PoolWorker")
+        assert "start()" not in server.log()
+    assert not (directory / "imported").exists()
 
 
 UWSGI = """

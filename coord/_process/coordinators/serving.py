@@ -66,6 +66,7 @@ class Serving:
     def __init__(self) -> None:
         """Raises ConfigurationError if COORD_SERVE is invalid."""
         variables.serve_setting()
+        self._created_in = os.getpid()
         self._argument: bool | None = None
         #: Serve only after `request`, or if COORD_SERVE is set. This is the rule of `coord.from_env`.
         self.explicit = False
@@ -184,6 +185,10 @@ class Serving:
         if self.expects_start or self.test_kit or uwsgi.forks_without_hooks() or frameworks.is_dedicated_worker:
             return
         if frameworks.is_test_run() and not is_wanted:
+            return
+        # Python warns about a fork in a process with threads, and each worker sets its own timer in its fork hook.
+        # `master_reason` is not safe in that hook, which runs only in other processes than the handle's first.
+        if os.getpid() == self._created_in and gunicorn.master_reason():
             return
         self.expects_start = True
         find = WeakMethod(check)

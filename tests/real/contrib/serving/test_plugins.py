@@ -23,6 +23,7 @@ from coord.contrib import asgi, wsgi
 from real.contrib.serving.declarations import declare
 from support.ports import free_port
 from support.server import Server
+from support.slow import slow
 from support.waiting import MAX_WAIT, until
 
 pytestmark = pytest.mark.newest
@@ -282,6 +283,43 @@ def test_celery_without_a_broker_reports_that_reason(directory, monkeypatch, wat
             assert "leave it to the worker's main process" in warning("PoolWorker")
         assert "start()" not in server.log()
     assert not (directory / "imported").exists()
+
+
+PRELOADED = """
+import _thread, os
+import coord, coord.contrib.wsgi
+from coord._features import unserved
+from coord._process.coordinators import serving
+
+serving.UNSERVED_SECONDS = 0.3
+unserved._TIMEOUT_SECONDS = 0.1
+# A thread that has not run yet has no frame, so count the starts.
+timers = []
+start_new_thread = _thread.start_new_thread
+_thread.start_new_thread = lambda *arguments: timers.append(start_new_thread(*arguments))
+here = coord.from_env(data_dir=os.environ["DATA"])
+here.schedule("report", "0 2 * * *")(print)
+here.on_leader(lambda leadership: print("elected", flush=True))
+if os.environ["START"] == "plugin":
+    coord.contrib.wsgi.serve(here)
+os.register_at_fork(before=lambda: print("timers:", len(timers), flush=True))
+application = print
+"""
+
+
+@pytest.mark.parametrize(
+    ("start", "result"),
+    [("never", "its coordinator has not started"), ("plugin", "elected"), *slow(("variable", "elected"))],
+)
+def test_a_preloading_gunicorn_master_leaves_the_timer_to_its_workers(directory, monkeypatch, start, result):
+    pytest.importorskip("gunicorn")
+    (directory / "shop.py").write_text(PRELOADED)
+    monkeypatch.chdir(directory)
+    monkeypatch.setenv("START", start)
+    monkeypatch.setenv("COORD_SERVE", "1" if start == "variable" else "auto")
+    with Server(directory, "gunicorn", "shop", "--preload", "--bind", "unix:{socket}") as server:
+        until(lambda: result in server.log())
+        assert "timers: 0\n" in server.log()
 
 
 UWSGI = """

@@ -19,7 +19,7 @@ from coord._features.calls.caller import Caller, caller_of
 from coord._features.locks import blocks
 from coord._features.locks.hold_state import state_of
 from coord._features.usage import streams
-from coord._platform.event_loops import generator_closers, running_event_loop
+from coord._platform.event_loops import running_event_loop
 from coord._platform.logs import Log, warn_in_test
 from coord._process import frameworks
 from coord._process.who_serves import Evidence
@@ -108,7 +108,7 @@ class Middleware:
         for block in blocks.of_caller_in_tasks(self._caller):
             # A task that is still running may continue its generator, and a closing generator is only slow to clean up.
             is_left = block.origin and block.origin.response() is response and block.interruption.has_task_ended()
-            if is_left and not generator_closers(block.interruption.loop):
+            if is_left and not block.interruption.is_generator_closing(ignored=()):
                 dropped.append(block)
         for block in dropped:
             if state_of(block.hold).is_held():

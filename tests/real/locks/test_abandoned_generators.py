@@ -227,14 +227,23 @@ def test_a_generator_that_is_being_closed_gets_the_grace_period(here, other, cap
     assert other.lock("lock").acquire(timeout=MAX_WAIT)
 
 
-@pytest.mark.parametrize("wrap", [lambda call: call, asyncio.gather], ids=["directly", "in a task"])
-def test_a_stop_in_the_cleanup_of_another_generator_does_not_wait_for_itself(here, caplog, wrap):
+STOPS = {
+    "directly": stop,
+    "in a task": lambda here: asyncio.gather(stop(here)),
+    "on a thread": lambda here: asyncio.wait_for(
+        asyncio.create_task(asyncio.to_thread(here.sync.stop, ENDLESS)), MAX_WAIT
+    ),
+}
+
+
+@pytest.mark.parametrize("way", STOPS)
+def test_a_stop_in_the_cleanup_of_another_generator_does_not_wait_for_itself(here, caplog, way):
     @asynccontextmanager
     async def lifespan():
         try:
             yield
         finally:
-            await wrap(stop(here))
+            await STOPS[way](here)
 
     async def consume(stream):
         await anext(stream)

@@ -6,6 +6,7 @@ import ast
 import configparser
 import io
 import re
+import sys
 import tokenize
 from collections.abc import Iterator
 from graphlib import TopologicalSorter
@@ -317,6 +318,22 @@ def test_setup_cfg_lists_exactly_the_packages_on_disk() -> None:
     assert set(listed) == on_disk
     assert all(name in SOURCES and SOURCES[name].name == "__init__.py" for name in listed)
     assert mapped == {"coord.metrics": "metrics", "coord.transports": "transports"}
+
+
+def test_uv_installs_the_clone_with_the_metadata_of_setup_cfg() -> None:
+    if sys.version_info < (3, 11):
+        pytest.skip("platform: tomllib needs Python 3.11")
+    import tomllib
+
+    pyproject = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
+    config = configparser.ConfigParser()
+    config.read(ROOT / "setup.cfg")
+    uv = pyproject["tool"]["uv"]
+    (group,) = uv["default-groups"]
+    assert "project" not in pyproject
+    assert pyproject["dependency-groups"][group] == [config["metadata"]["name"]]
+    assert uv["sources"] == {"coord": {"path": ".", "editable": True}}
+    assert uv["dependency-groups"][group]["requires-python"] == config["options"]["python_requires"]
 
 
 @pytest.mark.parametrize("name", ["transports", "metrics"])

@@ -1,13 +1,14 @@
 """Reports readiness and liveness to systemd, for services with `Type=notify`.
 
-The coordinator's background thread sends `READY=1` once, `STATUS=` on each change, and `WATCHDOG=1` twice per
-`WatchdogSec`. If that thread hangs or ends, the watchdog expires and systemd restarts the service, so stop the
-coordinator last. `coord.health` defines readiness.
+coord sends `READY=1` once, and `STATUS=` on each change. `coord.health` defines readiness. The coordinator's background
+thread sends `WATCHDOG=1` at least twice per `WatchdogSec`. If that thread hangs or ends, the watchdog expires and
+systemd restarts the service, so stop the coordinator last.
 """
 
 from __future__ import annotations
 
 import os
+from functools import partial
 
 import coord.aio
 from coord._client.loop import Loop
@@ -17,6 +18,7 @@ from coord._platform.logs import Log
 from coord._platform.platforms import require_posix
 from coord._platform.posix import socket
 from coord._platform.sigpipe import NO_SIGNAL
+from coord._platform.threads import Dispatcher
 from coord.errors import ConfigurationError
 
 _log = Log("coord.host")
@@ -28,7 +30,8 @@ _PAUSE = 1.0
 def notify(coordinator: Coordinator | coord.aio.Coordinator) -> None:
     """Report the state of a synchronous or async `coordinator` to systemd while it is running.
 
-    Never blocks, and does nothing unless NOTIFY_SOCKET is set. See sd_notify(3) and sd_watchdog_enabled(3).
+    Never blocks, does not start the coordinator, and does nothing unless NOTIFY_SOCKET is set. See sd_notify(3) and
+    sd_watchdog_enabled(3).
     """
     address = os.environ.get("NOTIFY_SOCKET", "")
     if not address:
@@ -41,8 +44,7 @@ def notify(coordinator: Coordinator | coord.aio.Coordinator) -> None:
     sync = coordinator if isinstance(coordinator, Coordinator) else coordinator.sync
 
     def begin(loop: Loop) -> None:
-        notifier = _Notifier(sync, address, _watchdog_seconds())
-        loop.post(lambda: notifier.update(loop))
+        loop.post(_Notifier(sync, loop, address).start)
 
     caller_of(sync).at_each_start(begin)
 
@@ -55,19 +57,35 @@ def _watchdog_seconds() -> float:
 
 
 class _Notifier:
-    def __init__(self, coordinator: Coordinator, address: str, watchdog: float) -> None:
+    def __init__(self, coordinator: Coordinator, loop: Loop, address: str) -> None:
         self._health = coordinator.health()
         self._name = coordinator.name
+        self._loop = loop
         self._address = f"\0{address[1:]}" if address[0] == "@" else address
-        self._watched = watchdog > 0
-        self._pause = min(_PAUSE, watchdog / 2) if watchdog else _PAUSE
+        self._watchdog = _watchdog_seconds()
         self._ready = False
         self._status = ""
 
-    def update(self, loop: Loop) -> None:
-        """Send any updates to systemd, and schedule the next check. Runs on the background thread."""
+    def start(self) -> None:
+        """Start the pings and the status checks. Runs on the background thread."""
+        if not self._loop.running:
+            return
+        if self._watchdog:
+            self._ping()
+        # A worker's readiness check waits for its member, which the background thread must not do.
+        executor = self._loop.executor("systemd")
+        executor.run(partial(self._update, executor))
+
+    def _ping(self) -> None:
+        self._send("WATCHDOG=1")
+        self._loop.later(min(_PAUSE, self._watchdog / 2), self._ping)
+
+    def _update(self, executor: Dispatcher) -> None:
+        """Send any change of the status to systemd, and schedule the next check."""
         why_not = self._health.ready()
         status = why_not or ("leads its group" if not self._health.leads() else "follows its leader")
+        if not self._loop.running:
+            return
         lines = []
         if not why_not and not self._ready:
             self._ready = True
@@ -75,11 +93,9 @@ class _Notifier:
         if status != self._status:
             self._status = status
             lines.append(f"STATUS={self._name}: {status}")
-        if self._watched:
-            lines.append("WATCHDOG=1")
         if lines:
             self._send("\n".join(lines))
-        loop.later(self._pause, lambda: self.update(loop))
+        self._loop.later(_PAUSE, partial(executor.run, partial(self._update, executor)))
 
     def _send(self, text: str) -> None:
         try:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import json
+import socket
 
 import pytest
 
 import coord
+from coord.contrib import systemd
 from coord.health import Health
 from support.waiting import MAX_WAIT, until
 
@@ -19,6 +21,20 @@ def test_a_running_coordinator_is_alive_and_ready(here, fork):
     assert here.wait_ready(MAX_WAIT) and here.wait_ready(0)
     until(lambda: health.ready() == "", "readiness")
     assert health.alive() == ""
+
+
+@pytest.mark.posix
+@pytest.mark.not_on("aio")  # aio/test_lifecycle.py passes an async coordinator
+def test_systemd_is_notified_of_readiness(create, directory, monkeypatch):
+    monkeypatch.setenv("NOTIFY_SOCKET", f"{directory}/notify")
+    here = create()
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as listener:
+        listener.bind(f"{directory}/notify")
+        listener.settimeout(MAX_WAIT)
+        systemd.notify(here)
+        with here:
+            while b"READY=1" not in (message := listener.recv(4096)):
+                assert b"thread of coord" not in message
 
 
 def test_the_report_is_json(here):

@@ -4,12 +4,19 @@ from __future__ import annotations
 
 import os
 import socket
+import subprocess
+import sys
+import threading
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
 import coord
 from coord.contrib import systemd
+from coord.health import WorkerHealth
+from support.node_group import STEADY
+from support.pages import blocks, read, shell_variables
 from support.waiting import MAX_WAIT
 
 pytestmark = pytest.mark.newest
@@ -30,9 +37,52 @@ def test_ready_is_followed_by_watchdog_pings(kind: str, tmp_path: Path, monkeypa
         node = coord.Node("a", registry=None)
         systemd.notify(node)
         with node:
-            assert receive(listener) == ["READY=1", "STATUS=a: leads its group", "WATCHDOG=1"]
+            while (lines := receive(listener)) == ["WATCHDOG=1"]:
+                pass
+            assert lines == ["READY=1", "STATUS=a: leads its group"]
             assert receive(listener) == ["WATCHDOG=1"]
             assert receive(listener) == ["WATCHDOG=1"]
+
+
+def test_the_documented_snippets_report_readiness(directory: Path) -> None:
+    # The daemon runs until the test closes its input.
+    program = "\n".join([*blocks(read("health-checks")), "import sys; sys.stdin.read()"])
+    with ExitStack() as running:
+        for role in "first", "standby":
+            listener = running.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM))
+            listener.bind(str(directory / role))
+            listener.settimeout(MAX_WAIT)
+            variables = shell_variables(directory) | {"NOTIFY_SOCKET": str(directory / role)}
+            command = sys.executable, "-c", program
+            running.enter_context(subprocess.Popen(command, cwd=directory, env=variables, stdin=subprocess.PIPE))
+            while "READY=1" not in (lines := receive(listener)):
+                assert "thread of coord" not in lines[0]
+
+
+def test_only_a_hanging_background_thread_stops_the_watchdog_pings(
+    directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("NOTIFY_SOCKET", str(directory / "notify"))
+    monkeypatch.setenv("WATCHDOG_USEC", "200000")
+    hanging = threading.Event()
+    released = threading.Event()
+    # The readiness check waits, as it does for a paused member.
+    monkeypatch.setattr(WorkerHealth, "ready", lambda health: released.wait() and "")
+    with ExitStack() as running:
+        listener = running.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM))
+        listener.bind(str(directory / "notify"))
+        listener.settimeout(MAX_WAIT)
+        here = running.enter_context(coord.from_env(data_dir=directory / "shared", options=STEADY, registry=None))
+        running.callback(released.set)
+        systemd.notify(here)
+        assert [receive(listener) for _ in range(3)] == [["WATCHDOG=1"]] * 3
+
+        here._caller.running_loop().post(lambda: (hanging.set(), released.wait()))
+        assert hanging.wait(MAX_WAIT)
+        listener.settimeout(0.3)
+        with pytest.raises(TimeoutError):  # noqa: PT012 (earlier pings may still be queued)
+            for _ in range(1000):
+                receive(listener)
 
 
 def test_without_a_watchdog_only_changes_are_sent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

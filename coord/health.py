@@ -23,6 +23,7 @@ from coord._features.jobs.records import timestamp
 from coord._member.replica import Replica, member_of
 from coord._member.status import OLD_SECONDS
 from coord._platform.clock import clock
+from coord._process.coordinators.lifecycle import State
 from coord._reporting.facts import BackendName, facts_in, report_fields
 from coord._reporting.failure_rows import with_failures
 from coord._reporting.group_facts import GroupFacts
@@ -62,10 +63,10 @@ class Health(ABC):
     def alive(self) -> str:
         """Check that the background thread is responsive. If this check fails, restart the process.
 
-        The check also passes before startup, and does not depend on the rest of the group.
+        The check also passes before and during startup, and does not depend on the rest of the group.
         """
         loop = self._caller.loop
-        if loop is None:
+        if loop is None or self._is_starting:
             return ""
         try:
             loop.call(_nothing, PROBE_SECONDS)
@@ -86,7 +87,7 @@ class Health(ABC):
     def _elected(self, election: str) -> str:
         """Check that a process of this host leads `election`."""
         try:
-            loop = self._started()
+            loop = self._fully_started()
             return why_not_elected(self._caller, loop, self._host(), election, PROBE_SECONDS, self._other_members(loop))
         except CoordError as error:
             return str(error)
@@ -156,17 +157,29 @@ class Health(ABC):
         age = round(max(0.0, now - self._reported_at), 3) if self._report else None
         return {"group": self._group, "backend": self._backend, **self._report, "age": age, "problem": problem}
 
+    @property
+    def _is_starting(self) -> bool:
+        return self._caller.lifecycle.state is State.STARTING
+
     def _started(self) -> Loop:
         """Return the event loop, or raise Unavailable if it has not started.
 
         Unlike `Caller.running_loop`, this never blocks to start a lazy coordinator.
         """
         loop = self._caller.loop
-        if loop is None:
+        if loop is None or (self._is_starting and not loop.has_engine):
             # A forked worker may get no requests, and so make no calls, until it is ready.
             self._caller.lifecycle.attach_soon()
             raise Unavailable(f"{self._caller.name!r} is not started")
         loop.check()
+        return loop
+
+    def _fully_started(self) -> Loop:
+        """Like `_started`, but also raise while the start waits for the group, because a read would wait with it."""
+        loop = self._started()
+        if not self._caller.has_started:
+            reason = self._check_on_loop(self._why_not_ready) or "it is connecting to its group"
+            raise Unavailable(f"{self._caller.name!r} is still starting: {reason}")
         return loop
 
     def _check_on_loop(self, why_not: Callable[[Loop], str]) -> str:

@@ -129,6 +129,7 @@ class _EtcdHealth(Health):
     _backend = "etcd"
 
     def _make_report(self, loop: Loop) -> dict[str, Any]:
+        self._fully_started()
         return {**etcd_report(cast(EtcdView, self._caller.view), PROBE_SECONDS), "node": self._caller.name}
 
     def _why_not_ready(self, loop: Loop) -> str:

@@ -18,7 +18,7 @@ from support.server import Server, environment
 
 PAGE = read("fixed-machines")
 (APP,) = blocks(PAGE)
-KEY, *_, SAVE = blocks(PAGE, "sh")
+KEY, STORE_KEY, RESTART, *_, SAVE = blocks(PAGE, "sh")
 (UNIT,) = blocks(PAGE, "ini")
 
 
@@ -50,7 +50,9 @@ class Machines:
         self._ports = {port: next(addresses).rpartition(":")[2] for port in ("7400", "9464")}
         run_shell(KEY, directory)
         assert PAGE.count("$(tail -n 1 orders.key)") == 2
-        self._secret = run_shell("tail -n 1 orders.key", directory).strip()
+        run_shell(STORE_KEY.replace("sudo ", "").replace(unit_setting("EnvironmentFile"), "orders.env"), directory)
+        assert (directory / "orders.env").stat().st_mode & 0o777 == 0o600
+        self._secret = (directory / "orders.env").read_text().strip().removeprefix("COORD_SECRET=")
 
     def start(self, number: int, command: list[str], variables: dict[str, str]) -> Server:
         """Start a machine's server. A machine that has run before keeps its data."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import asyncio
 import os
 import re
 import shlex
@@ -25,7 +26,8 @@ from coord.cli.cluster.settings import add_arguments, settings_of
 from coord.cli.commands import build_parser
 from coord.cli.main import main
 from coord.transports.zeromq import REASONS
-from support.pages import PAGES, ROOT, blocks, forked_output, read
+from support.pages import PAGES, ROOT, blocks, forked_output, read, run_shell
+from support.ports import free_port
 from support.server import environment, run
 from support.waiting import until
 
@@ -407,13 +409,50 @@ def test_the_fixture_for_many_processes(workdir: Path, examples: list[str]) -> N
 
 
 # ---------------------------------------------------------------------------------------------------------------------
+# health-checks.md and troubleshooting.md
+
+
+def test_the_mounted_endpoints_and_the_first_commands_describe_the_application(
+    workdir: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    httpx = pytest.importorskip("httpx")
+    starlette = pytest.importorskip("starlette.applications")
+    monkeypatch.chdir(workdir)
+    found: dict[str, Any] = {}
+    exec(blocks(read("health-checks"))[0], found)
+    app = starlette.Starlette()
+    app.mount("/status", found["asgi_app"])
+
+    async def get_async(path: str) -> Any:
+        async with httpx.AsyncClient(transport=httpx.ASGITransport(app)) as web:
+            return await web.get(f"http://shop.test/status{path}")
+
+    def statuses(path: str) -> set[int]:
+        with httpx.Client(transport=httpx.WSGITransport(found["wsgi_app"])) as web:
+            return {web.get(f"http://shop.test{path}").status_code, asyncio.run(get_async(path)).status_code}
+
+    assert (statuses("/livez"), statuses("/readyz")) == ({200}, {503})
+    with found["here"] as here:
+        here.once("report", key="monday")(lambda: None)()
+        assert statuses("/elected/NAME") == {503}
+        with here.election("NAME").lead():
+            paths = re.findall(r"^\| `(/[\w/]*)` \|", read("health-checks"), re.MULTILINE)
+            until(lambda: [statuses(path) for path in paths] == [{200}] * 6, "every path of the table passes")
+        # The doctor's verdict depends on the machine's load.
+        commands = blocks(read("troubleshooting"), "sh")[0].replace("  # checks", " || test $? = 1  # checks")
+        printed = run_shell(commands, workdir)
+    assert "quorum yes" in printed and "directory" in printed
+    assert re.search(r"^report ", printed, re.MULTILINE)
+
+
+# ---------------------------------------------------------------------------------------------------------------------
 # security.md and permissions.md
 
 
 def test_keys_are_made_and_used_as_written(
     workdir: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The examples only load the keys, and start nothing."""
+    """The example of permissions.md only loads the keys, and starts nothing."""
     monkeypatch.chdir(workdir)
     text = read("security")
     assert "coord keygen orders.key" in text
@@ -424,8 +463,18 @@ def test_keys_are_made_and_used_as_written(
     (one,) = blocks(text)
     (each,) = blocks(read("permissions"))
     found: dict[str, object] = {"coord": coord}
+    address = f"tcp://127.0.0.1:{free_port()}"
+    monkeypatch.setenv("COORD_BIND", address)
     exec(compile(one, "docs/operations/security.md", "exec"), found)
-    assert isinstance(found["here"], coord.Coordinator)
+    monkeypatch.delenv("COORD_BIND")
+    with found["here"] as here:
+        here.config["mode"] = "secret"
+        with coord.connect(address, keys=coord.Keys.load("orders.key")) as client:
+            assert client.config["mode"] == "secret"
+        with pytest.raises(coord.CoordError):
+            coord.connect(address, keys=coord.Keys.load("worker.key"), timeout=0.5)
+        with coord.from_env(data_dir="shared", registry=None) as keyless:
+            assert keyless.config["mode"] == "secret", "a process on the member's machine needs no key"
     (listed,) = blocks(read("permissions"), "text")
     lines = [re.sub(r"\S+…", public[re.split(r"[\s-]+", line)[1]], line) for line in listed.splitlines()[1:]]
     (workdir / "allowed").write_text("\n".join(lines))

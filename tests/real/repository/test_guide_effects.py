@@ -1,0 +1,772 @@
+"""Checks the effects that the guides promise for their snippets and commands, where these need a second process.
+
+Every snippet and command is read from its page, and uses `from_env` with the printed data directory. The group's member
+runs in the test's process, so that it outlives the programs.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+import signal
+from contextlib import nullcontext
+from datetime import datetime, timedelta, timezone
+from itertools import pairwise
+from pathlib import Path
+from zoneinfo import ZoneInfo
+
+import pytest
+
+import coord
+from real.health import daemon_programs as daemon
+from real.metrics.series import needs_promtool, promtool
+from real.repository.deployment_commands import SETTINGS
+from support.command_line import output, parsed, run
+from support.node_group import STEADY
+from support.pages import blocks, read
+from support.ports import free_port
+from support.slow import slow, slow_after
+from support.waiting import LONG_WAIT, MAX_WAIT, until
+
+#: Answers each expression on stdin with its value, or with the name of its exception.
+CONSOLE = """
+import sys
+print("ready", flush=True)
+for line in sys.stdin:
+    try:
+        print(repr(eval(line)), flush=True)
+    except (Exception, SystemExit) as error:
+        print(type(error).__name__, flush=True)
+"""
+#: The start of the pages whose later snippets continue the first one.
+OPENING = 'import coord\nhere = coord.from_env(data_dir="shared")\nconfig = here.config\n'
+
+
+def snippet(page, text, changes=None):
+    """Return the page's only Python block that contains `text`. Each of the `changes` must apply."""
+    (code,) = (block for block in blocks(read(page)) if text in block)
+    for old, new in (changes or {}).items():
+        assert old in code
+        code = code.replace(old, new)
+    return code
+
+
+def inline(page, start):
+    """Return the page's first line of a shell block, or else its first inline code, that starts with `start`."""
+    text = read(page)
+    found = "".join(blocks(text, "sh")).splitlines() + re.findall(r"(?<!`)`([^`\n]+)`", text)
+    return next(code for code in found if code.startswith(start))
+
+
+def command(page, start, *more):
+    """Run a command of the page, which must succeed, and return its output."""
+    line, _, target = inline(page, start).partition(" > ")
+    done = run(*shlex.split(line)[1:], *more, COORD_DATA_DIR="shared")
+    assert done.returncode == 0, done.stderr
+    if target:
+        Path(target).write_text(done.stdout)
+    return done.stdout
+
+
+def job_state(name):
+    rows = json.loads(command("operating-jobs", "coord job ls", "-o", "json"))
+    return next((row["state"] for row in rows if row["name"] == name), None)
+
+
+def await_waiter():
+    until(lambda: any(lock["waiting"] for lock in parsed("lock", "ls", "-d", "shared")), "a process waits for the lock")
+
+
+def start_console(host, code):
+    """Run the code in a new process, which then evaluates the expressions of `ask`."""
+    code = code.replace("here.stop()\n", "").replace("here.wait()", "here.start()")
+    program = host.start("-c", code + CONSOLE, forked=True)
+    while program.read() != "ready":
+        pass
+    return program
+
+
+def await_metric(host, code, pattern):
+    """Run the code in the process of the member, which has the metrics. Return the pattern's matches in them."""
+    worker = start_console(host, f"import prometheus_client\n{code}")
+    return until(lambda: re.findall(pattern, worker.ask("prometheus_client.generate_latest()")), pattern, interval=0.1)
+
+
+@pytest.fixture
+def host(harness, monkeypatch):
+    host = harness.host("a", PYTHONUNBUFFERED=1)
+    monkeypatch.chdir(host.directory)
+    return host
+
+
+@pytest.fixture
+def here(host):
+    with coord.open(data_dir=host.directory / "shared", options=STEADY, registry=None) as here:
+        here.wait_ready(MAX_WAIT)
+        yield here
+        host.kill()
+
+
+@pytest.fixture
+def start(host, here):
+    return lambda code: host.start("-c", code, forked=True)
+
+
+@pytest.fixture
+def console(host, here):
+    return lambda code: start_console(host, code)
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# elections.md and daemon.md
+
+
+def test_the_leader_loop_moves_after_a_transfer_a_stop_and_a_kill(here, start):
+    code = snippet("elections", "def poll(", {"wait(1)": "wait(0.05)"})
+    workers = [start(code) for _ in range(3)]
+
+    def polling_leader():
+        leader = here.election("leader").leader()
+        if leader and here.config.get("poller") == leader.name:
+            return next((each for each in workers if leader.name.endswith(f"-{each.pid}")), None)
+
+    def are_all_listed():
+        listed = command("elections", "coord election ls")
+        return all(f"-{each.pid}" in listed for each in workers)
+
+    until(are_all_listed, "every worker is a candidate")
+    first = until(polling_leader, "the leader polls")
+    command("elections", "coord election transfer", "--timeout", str(MAX_WAIT))
+    second = until(polling_leader, "the successor polls")
+    assert second is not first
+    until(are_all_listed, "the old leader stays a candidate")
+    assert second.terminate() == 143
+    workers.remove(second)
+    third = until(polling_leader, "a worker polls after the stop")
+    third.kill()
+    workers.remove(third)
+    until(polling_leader, "the last worker polls after the kill")
+
+
+def test_the_second_loop_has_its_own_election(here, console):
+    code = snippet("elections", "def poll(", {"here.wait()": snippet("elections", "def poll_refunds") + "here.wait()"})
+    first = console(code.replace("wait(1)", "wait(0.05)"))
+    until(lambda: "poller" in here.config and "refunds/poller" in here.config, "both loops run")
+    second = console(code.replace("wait(1)", "wait(0.05)"))
+    name = second.ask("here.name").strip("'")
+    until(lambda: name in command("elections", "coord election ls").partition("refunds")[2], "a second candidate")
+    assert [each.ask(inline("elections", "refunds.is_leader")) for each in (first, second)] == ["True", "False"]
+    first.ask(inline("elections", "refunds.resign"))
+    until(lambda: here.config["refunds/poller"] == name, "the second loop moves")
+    assert second.ask(inline("elections", "here.election(") + ".name") == first.ask("here.name")
+
+
+def test_leader_only_runs_the_body_only_in_the_leader(console):
+    code = OPENING + snippet("elections", "def tick")
+    leader = console(code)
+    until(lambda: leader.ask("tick()") == "'done'", "the first process leads")
+    assert console(code).output == "None\nFalse\nready\n"
+    assert leader.ask("tick()") == "'done'"
+
+
+@pytest.mark.parametrize("style", slow_after(1, list(daemon.PROGRAMS)))
+def test_the_standby_works_only_after_the_active_daemon_has_stopped(start, style):
+    code = daemon.PROGRAMS[style].replace("wait(1)", "wait(0.05)")
+    active = start(code)
+    assert active.read().endswith("sends the alerts")
+    standby = start(code)
+    until(lambda: f"-{standby.pid}" in command("elections", "coord election ls"), "the standby is a candidate")
+    assert standby.output == ""
+    active.terminate()
+    assert standby.read().endswith("sends the alerts")
+
+
+def test_the_handler_of_the_daemon_lets_the_iteration_finish(start):
+    # The iteration lasts until the handler has run.
+    work = 'print("started"); leadership.stopping.wait(); time.sleep(0.2); print('
+    program = start(daemon.PROGRAMS["handler"].replace("wait(1)", "wait(0.05)").replace("print(", work))
+    assert program.read() == "started"
+    assert program.terminate() == 0
+    assert program.read().endswith("sends the alerts")
+
+
+@pytest.mark.parametrize("style", slow("plain", "asyncio"))
+def test_the_standby_replaces_a_daemon_that_hangs(start, style):
+    active = start(daemon.PROGRAMS[style].replace("flush=True)", "flush=True); time.sleep(600)").replace("+ 30", "+ 0"))
+    active.read()
+    standby = start(daemon.PROGRAMS[style])
+    active.wait(code=70)
+    assert standby.read().endswith("sends the alerts")
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# locks.md
+
+
+def test_the_first_lock_excludes_another_process(here, start):
+    with here.lock("reports/nightly"):
+        waiting = start(snippet("locks", "print(hold.name)", {"timeout=30": f"timeout={MAX_WAIT}"}))
+        impatient = start(snippet("locks", "print(hold.name)", {"timeout=30": "timeout=0.2", "with ": "with here, "}))
+        assert impatient.wait(code=1) == ""
+        assert "LockTimeout" in impatient.errors
+        await_waiter()
+        assert waiting.output == ""
+    assert waiting.wait() == "reports/nightly\n"
+
+
+def test_locked_takes_one_lock_per_customer(here, console):
+    code = snippet("locks", "def charge", {"timeout=5": f"timeout={MAX_WAIT}"})
+    worker = console(OPENING + code)
+    with here.lock("customer/7"):
+        assert worker.ask("charge(8)") == "'customer/8'"
+        worker.send("charge(7)")
+        await_waiter()
+    assert worker.read() == "'customer/7'"
+
+
+def test_the_locks_of_all_customers_share_one_series(host):
+    code = OPENING + snippet("locks", "def charge", {"timeout=5": f"timeout={MAX_WAIT}"})
+    assert set(await_metric(host, code, r'name="(customer/.*?)"')) == {"customer/*"}
+
+
+@pytest.mark.slow
+def test_the_order_of_the_decorators_locks_the_route(console):
+    pytest.importorskip("flask")
+    (code,) = (block for block in blocks(read("locks"), "text") if "def pay" in block)
+    body = 'return {"is_locked": here.lock("payments").locked()}'
+    worker = console(f"import flask\n{OPENING}app = flask.Flask('shop')\n{code.replace('...', body)}")
+    assert worker.ask("app.test_client().post('/payments').json") == "{'is_locked': True}"
+
+
+@pytest.mark.parametrize("flags", [["--keep-session"], *slow([])], ids=["revoked", "as printed"])
+def test_a_released_hold_cannot_write(here, start, flags):
+    holder = start(OPENING + snippet("locks", "change.require(hold)", {"change.put(": "input('held\\n'); change.put("}))
+    assert holder.read() == "held"
+    line = inline("locks", "coord lock release").replace("NAME", "reports/nightly")
+    output(*line.split()[1:], *flags, "-d", "shared")
+    # The hold of a revoked lock ends immediately, and that of an ended session only after its TTL.
+    with nullcontext() if flags else here.lock("reports/nightly", timeout=LONG_WAIT):
+        holder.send()
+        holder.wait(code=1)
+    assert "LockLost" in holder.errors
+    assert "reports/last" not in here.config
+
+
+def test_long_work_stops_when_its_hold_ends(here, start):
+    pause = '"reports/page", page); print("wrote"); hold.stopping.wait()'
+    holder = start(OPENING + snippet("locks", "hold.stopping.is_set()", {'"reports/page", page)': pause}))
+    assert holder.read() == "wrote"
+    output("lock", "release", "reports/nightly", "--keep-session", "-d", "shared")
+    holder.wait(code=1)
+    assert "LockLost" in holder.errors
+    assert here.config["reports/page"] == 0
+
+
+def test_the_async_endpoint_reports_a_busy_lock(here, start):
+    with here.lock("customer/7"):
+        assert start(snippet("locks", "async def refund", {"timeout=5": "timeout=0.2"})).wait() == "busy\n"
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# config-map.md and changing-settings.md
+
+
+@pytest.mark.slow
+def test_concurrent_updates_are_not_lost(here, start):
+    code = f"{OPENING}for _ in range(20):\n    {snippet('config-map', 'config.update(')}"
+    workers = [start(code) for _ in range(3)]
+    assert sorted(int(number) for each in workers for number in each.wait().split()) == list(range(1, 61))
+
+
+def test_a_transaction_with_a_conflict_changes_nothing(here, start):
+    here.config["feature/checkout"] = False
+    here.config["db/pool"] = 1
+    worker = start(OPENING + snippet("config-map", "require_revision"))
+    worker.wait(code=1)
+    assert "Conflict" in worker.errors
+    assert (here.config["feature/checkout"], here.config["db/pool"]) == (False, 1)
+
+
+def test_a_watch_reports_the_writes_of_another_process(here, start):
+    here.config["db/url"] = "old"
+    watcher = start(OPENING + snippet("config-map", "config.watch(", {", timeout=0.5": ""}))
+    assert watcher.read() == "put db/url old"
+    here.config["other"] = 1
+    here.config["db/url"] = "new"
+    assert watcher.read() == "put db/url new"
+    del here.config["db/url"]
+    assert watcher.read().startswith("delete db/url")
+
+
+def test_only_the_key_with_a_ttl_outlives_its_process(here, start):
+    changes = {"ttl=60": "ttl=3600", "here.stop()": "input(); here.stop()"}
+    worker = start(OPENING + snippet("config-map", "ephemeral=True", changes))
+    assert worker.read() == "idle"
+    party = here.party("workers")
+    assert (here.config["import/progress"], list(party.members().values())) == (0.4, ["idle"])
+    worker.send()
+    worker.wait()
+    until(lambda: "import/progress" not in here.config and not party.members(), "the process's keys are deleted")
+    assert here.config["maintenance"] is True
+    start(OPENING + snippet("config-map", "ephemeral=True", {"ttl=60": "ttl=0.5"})).wait()
+    until(lambda: "maintenance" not in here.config, "the key expires")
+
+
+def test_the_commands_change_and_restore_settings(here, console):
+    def flags():
+        return json.loads(worker.ask("json.dumps(dict(config.items('flags/')))").strip("'"))
+
+    page = "changing-settings"
+    worker = console("import json\n" + OPENING)
+    assert command(page, "coord put flags") == ""
+    here.config["flags/checkout"] = True
+    assert command(page, "coord put flags") == "true\n"
+    assert flags() == {"flags/checkout": False}
+
+    command(page, "coord export")
+    here.config["flags/checkout"] = True
+    here.config["flags/extra"] = 1
+    here.config["other"] = 1
+    planned = command(page, "coord import flags.json --prune flags/ --dry-run")
+    assert "flags/checkout" in planned and "flags/extra" in planned
+    assert flags() == {"flags/checkout": True, "flags/extra": 1}
+    command(page, "coord import flags.json --prune flags/ -d")
+    assert flags() == {"flags/checkout": False}
+    assert "other" in here.config
+
+    Path("flags.json").write_text(*blocks(read(page), "json"))
+    command(page, "coord import flags.json --prune flags/ -d")
+    assert worker.ask("list(config.values('flags/'))") == repr([True, 1.0, b"\0\xff"])
+
+
+def test_the_watch_command_prints_the_history_and_then_waits(host, here):
+    here.config["flags/a"] = 1
+    here.config["flags/a"] = 2
+    line = inline("changing-settings", "coord watch")
+    watcher = host.start("-m", *line.split(), "-d", "shared", forked=True)
+    assert [json.loads(watcher.read())["value"] for _ in range(2)] == [1, 2]
+    here.config["flags/a"] = 3
+    assert json.loads(watcher.read())["value"] == 3
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# schedules.md, schedule-sets.md and operating-jobs.md
+
+
+def test_two_workers_sweep_once_per_due_time(here, start):
+    here.config["scratch/a"] = 1
+    changes = {'"sweep", 30': '"sweep", 1', "sweep():": "sweep(due):\n    print(due.timestamp())"}
+    workers = [start(snippet("schedules", "def sweep", changes)) for _ in range(2)]
+    until(lambda: "".join(each.output for each in workers).count("\n") >= 2, "two runs")
+    times = [float(due) for each in workers for due in each.output.split()]
+    assert len(set(times)) == len(times) and all(due.is_integer() for due in times)
+    until(lambda: "scratch/a" not in here.config, "the sweep deletes the key")
+
+
+def test_the_next_worker_continues_from_the_last_success(here, start):
+    code = snippet("schedules", "def send_webhooks", {'"webhooks", 300': '"webhooks", 1'})
+    with here.config.watch("webhooks/sent", conflate=False, timeout=MAX_WAIT) as events:
+        for _ in range(2):
+            before = here.config.get("webhooks/sent")
+            worker = start(code)
+            until(lambda: here.config.get("webhooks/sent") != before, "the worker runs the job")  # noqa: B023
+            assert worker.terminate() == 143
+        last = here.config["webhooks/sent"]
+        sent = [next(events).value]
+        while sent[-1] != last:
+            sent.append(next(events).value)
+    ranges = [re.fullmatch("the events after (.+), up to (.+)", text).groups() for text in sent]
+    assert ranges[0][0] == "the beginning"
+    for (_, end), (since, _) in pairwise(ranges):
+        assert datetime.fromisoformat(since) == datetime.fromisoformat(end)
+
+
+def test_the_table_of_timetables(console):
+    def is_midnight(due):
+        return (due.hour, due.minute, due.second) == (0, 0, 0)
+
+    checks = {
+        "30": lambda due: due.second in (0, 30),
+        '"*/15 * * * *"': lambda due: (due.minute % 15, due.second) == (0, 0),
+        '"0 9 * * MON-FRI"': lambda due: (due.hour, due.minute) == (9, 0) and due.weekday() < 5,
+        '"0 0 L * *"': lambda due: is_midnight(due) and (due + timedelta(days=1)).day == 1,
+        '"@hourly"': lambda due: (due.minute, due.second) == (0, 0),
+        '"@daily"': is_midnight,
+        '"@weekly"': lambda due: is_midnight(due) and due.weekday() == 6,
+        '"@monthly"': lambda due: is_midnight(due) and due.day == 1,
+        '"@yearly"': lambda due: is_midnight(due) and (due.month, due.day) == (1, 1),
+    }
+    cells = re.findall(r'^\| (`[\d"].*?`) \|', read("schedules"), re.MULTILINE)
+    assert re.findall("`(.+?)`", " ".join(cells)) == list(checks)
+    worker = console(OPENING)
+    for number, (when, check) in enumerate(checks.items()):
+        due = worker.ask(f"here.schedule('job{number}', {when})(lambda: None).next_due().timestamp()")
+        assert check(datetime.fromtimestamp(float(due), timezone.utc)), when
+
+
+def nightly_report(head):
+    """Return the first program of schedules.md, whose report starts with `head`."""
+    # A scheduled run at 02:00 would interfere with the commands, so the test then uses a zone where it is morning.
+    zone = "Asia/Tokyo" if 1 <= datetime.now(ZoneInfo("Europe/Berlin")).hour <= 3 else "Europe/Berlin"
+    return snippet("schedules", "def sweep", {"send_report(due):": head, "Europe/Berlin": zone})
+
+
+def test_the_job_commands_operate_the_nightly_report(here, start):
+    page = "operating-jobs"
+    wait = ("--timeout", str(MAX_WAIT))
+    faults = 'send_report(due):\n    print(due.isoformat())\n    exec(here.config.get("fault", ""))'
+    worker = start(nightly_report(faults))
+    until(lambda: job_state("reports/nightly"), "the worker declares the job")
+    command(page, "coord job pause")
+    until(lambda: job_state("reports/nightly") == "paused")
+    assert "mail outage" in command(page, "coord job show reports")
+
+    command(page, "coord job run reports/nightly -d", *wait)
+    due = datetime.fromisoformat(worker.read())
+    assert timedelta(0) <= datetime.now(timezone.utc) - due < timedelta(hours=26)
+    for _ in range(2):
+        here.config.delete("reports/last")
+        command(page, "coord job run reports/nightly --due", *wait)
+        assert here.config["reports/last"] == "2026-12-20"
+    assert re.search(r"2026-12-20T02:00:00\+0[19]:00\n$", worker.output), "the time is in the schedule's zone"
+
+    again = shlex.split(inline(page, "coord job run reports/nightly --due"))[1:]
+    here.config["fault"] = "1 / 0"
+    assert run(*again, *wait).returncode != 0
+    assert re.search(r"(?s)in send_report.*ZeroDivisionError", command(page, "coord job show reports"))
+
+    command(page, "coord job resume")
+    assert job_state("reports/nightly") != "paused"
+    assert run(*shlex.split(inline(page, "coord job remove"))[1:]).returncode == 1
+    assert worker.terminate() == 143
+    command(page, "coord job remove")
+    assert job_state("reports/nightly") is None
+
+
+def test_cancel_ends_a_run_that_hangs(host, here, start):
+    page = "operating-jobs"
+    hang = "send_report(due, hold):\n    print('hangs')\n    hold.stopping.wait()\n    print('ended')\n    hold.check()"
+    worker = start(nightly_report(hang))
+    until(lambda: job_state("reports/nightly"), "the worker declares the job")
+    caller = host.start("-m", *shlex.split(inline(page, "coord job run reports/nightly -d")), forked=True)
+    assert worker.read() == "hangs"
+    until(lambda: job_state("reports/nightly") == "running")
+    command(page, "coord job cancel")
+    assert worker.read() == "ended"
+    caller.wait(code=None)
+    assert caller.exit_code != 0
+    assert "reports/last" not in here.config
+
+
+def test_the_items_of_a_set_run_in_a_later_process(here, start, console):
+    code = snippet("schedule-sets", "def report(", {"coord-data": "shared"})
+    start(code.replace("hours=1", "hours=-1")).wait()
+    declaration = code.partition('report.set("42"')[0] + snippet("schedule-sets", "def invoice(")
+    worker = start(declaration + "here.wait()")
+    until(lambda: "sending report 44 for" in worker.output, "the single run")
+    editor = console(declaration)
+    until(lambda: editor.ask("list(report.items())") == "['43']", "the item is deleted after its run")
+    worker.kill()
+
+    pause, resume = snippet("schedule-sets", "report.pause").splitlines()
+    for line, is_paused in (pause, True), (resume, False):
+        editor.ask(line)
+        shown = output("job", "show", "reports", "--item", "43", "-d", "shared")
+        assert bool(re.search("^state: +paused", shown, re.MULTILINE)) == is_paused
+
+    worker = start(declaration + "due = datetime.now(timezone.utc)\ninvoice.set('7', due)\nhere.wait()")
+    is_moved = "invoice.items()['7'].next_due > datetime.now(timezone.utc) + timedelta(days=29)"
+    until(lambda: editor.ask(is_moved) == "True", "the invoice sets its next time")
+    assert worker.output.count("sending invoice 7") == 1
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# once.md
+
+
+def test_the_report_is_sent_once_per_key_by_all_workers(here, start, console):
+    code = snippet("once", "def send_report", {"    here.config[": "    print(key)\n    here.config["})
+    workers = [start(code) for _ in range(3)]
+    keys = "".join(each.wait() for each in workers).split()
+    assert len(set(keys)) == len(keys) > 0  # midnight adds a second key
+    assert here.config["reports/last"] == max(keys)
+    backfill = inline("once", "send_report(key=")
+    worker = console(code)
+    assert (worker.ask(backfill), worker.read(), here.config["reports/last"]) == ("2026-12-20", "None", "2026-12-20")
+    assert worker.ask(backfill) == "None"
+
+
+def test_keys_run_in_parallel_and_can_be_cancelled(console):
+    definition = snippet("once", "def charge").partition("assert")[0]
+    slow_worker = console(
+        definition.replace("(key, cents):", "(key, cents, hold):\n    print('runs')\n    hold.stopping.wait()")
+    )
+    worker = console(definition)
+    assert slow_worker.ask("charge(key='order-17', cents=1)") == "runs"
+    assert worker.ask("charge.run(key='order-17', cents=1).outcome") == "'busy'"
+    assert worker.ask("charge(key='order-18', cents=1)") == "'charged 1 for order-18'"
+    assert set(re.findall(r"order-\d+", command("once", "coord once ls"))) == {"order-17", "order-18"}
+    command("once", "coord job cancel")
+    assert slow_worker.read() == "LockLost"
+    assert "order-17" in command("once", "coord job show")
+
+
+@pytest.mark.parametrize("succeeds", [True, False])
+def test_a_worker_continues_only_after_the_migration(here, start, succeeds):
+    code = snippet("once", "def migrate")
+    first = start(code.replace("def migrate():", "def migrate():\n    assert input('migrates\\n') == 'True'"))
+    assert first.read() == "migrates"
+    second = start(code.replace("= 7", "= 'repeated'") + "print('continues')")
+    await_waiter()
+    first.send(succeeds)
+    assert second.wait(code=0 if succeeds else 1) == ("continues\n" if succeeds else "")
+    assert here.config.get("schema") == (7 if succeeds else None)
+    assert ("The migration is not done" in second.errors) != succeeds
+
+
+@needs_promtool
+def test_the_custom_alert_fires_if_a_once_job_is_not_called(host):
+    code = snippet("once", "def send_report", {"reports/nightly": "export"})
+    pattern = r'(coord_job_last_success_timestamp_seconds{[^}]*name="export"[^}]*}) ([1-9][\d.e+]+)'
+    ((series, value),) = await_metric(host, code, pattern)
+    assert abs(datetime.now().timestamp() - float(value)) < 3600, "the metric is a Unix time"
+    checks = [
+        {"alertname": "DailyExportMissing", "eval_time": time, "exp_alerts": alerts}
+        for time, alerts in (("25h", []), ("27h", [{}]))
+    ]
+    (rules,) = blocks(read("prometheus"), "yaml")
+    promtool(host.directory, [({series: "0x1700"}, {"alert_rule_test": checks})], rules, "1h")
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# tutorial.md
+
+
+def test_the_tutorial_continues_its_numbers_after_ctrl_c(host):
+    # A shell's background job inherits SIG_IGN, so the test restores the handler that Python has in a terminal.
+    code = "import signal\nsignal.signal(signal.SIGINT, signal.default_int_handler)\n"
+    code += snippet("tutorial", "def write_invoice", {"9464": str(free_port())})
+    numbers = []
+    for _ in range(2):
+        worker = host.start("-c", code, forked=True)
+        until(lambda: "wrote invoice" in worker.errors and "is the leader" in worker.errors)  # noqa: B023
+        worker.send_signal(signal.SIGINT)
+        worker.wait()
+        assert "stops leading" in worker.errors and "Traceback" not in worker.errors
+        numbers += map(int, re.findall(r"wrote invoice (\d+)", worker.errors))
+    assert numbers == sorted(set(numbers))
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# shards.md, leader-recipes.md and asyncio.md
+
+
+@pytest.mark.slow
+def test_the_successor_of_a_killed_worker_continues_from_its_checkpoints(here, start):
+    consumer = snippet("shards", "def consume", {"        offset += 1": "        print(key, offset); offset += 1"})
+    code = snippet("shards", "def work", {"count=64": "count=2", "here.wait()": consumer + "here.wait()"})
+    first = start(code)
+    until(lambda: len(here.config.keys("offsets/")) == 8, "every item has a checkpoint")
+    until(lambda: command("shards", "coord shards ls").count(f"-{first.pid}") >= 2, "the worker owns both items")
+    first.kill()
+    saved = dict(here.config.items("offsets/", linearizable=True))
+    second = start(code)
+    until(lambda: all(here.config[key] > offset + 1 for key, offset in saved.items()), "every item continues")
+    assert not re.search(r"offsets/\d 0\b", second.output)
+    until(lambda: command("shards", "coord shards ls").count(f"-{second.pid}") >= 2, "the successor owns both items")
+
+
+@pytest.mark.slow
+def test_the_next_leader_continues_the_export(here, start):
+    batch = "def export_batch(position):\n    print(position)\n    return position + 1\n"
+    code = OPENING + batch + snippet("leader-recipes", "def export(") + "here.wait()"
+    first = start(code)
+    until(lambda: "exports/position" in here.config, "the first checkpoint")
+    first.kill()
+    assert int(start(code).read()) > 0
+
+
+@pytest.mark.slow
+def test_the_leader_serves_the_request_of_another_worker(here, console):
+    code = OPENING + "def rescan(stopping): print('rescans')\n" + snippet("leader-recipes", "def serve_requests")
+    code += "here.wait()\n"
+    leader = console(code)
+    until(lambda: leader.ask("scanner.is_leader") == "True")
+    other = console(code)
+    other.ask("request_rescan()")
+    assert leader.read() == "rescans"
+    until(lambda: "scanner/requested" not in here.config, "the request is deleted")
+    assert "rescans" not in other.output
+
+
+#: Runs the application's lifespan, as a server does.
+LIFESPAN = """
+import asyncio
+from uvicorn import Config
+from uvicorn.lifespan.on import LifespanOn
+async def serve():
+    server = LifespanOn(Config(app, log_config=None))
+    await server.startup()
+    print("started")
+    while await asyncio.to_thread(input):
+        print(flags)
+    await server.shutdown()
+asyncio.run(serve())
+"""
+
+
+@pytest.mark.slow
+def test_the_lifespan_keeps_a_copy_of_the_flags(here, start):
+    pytest.importorskip("fastapi")
+    here.config["flags/a"] = 1
+    server = start(snippet("asyncio", "def watch_flags", {"/var/lib/app/coord": "shared"}) + LIFESPAN)
+    assert server.read() == "started"
+    until(lambda: server.ask("flags") == "{'flags/a': 1}", "the existing flag")
+    here.config["flags/b"] = 2
+    del here.config["flags/a"]
+    until(lambda: server.ask("flags") == "{'flags/b': 2}", "both changes")
+    server.send()
+    server.wait()
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# deployment.md and integrations.md. test_deployment_guide.py runs the servers.
+
+MIGRATIONS = {
+    "fastapi": ("async def migrate", LIFESPAN),
+    "flask": ("def create_app", "create_app()\nprint('started')\ninput()"),
+    "django": ('call_command("migrate")', "print('started')\ninput()"),
+}
+
+
+@pytest.mark.parametrize("framework", slow(*MIGRATIONS))
+def test_a_worker_waits_for_the_migration_of_another(host, here, framework):
+    pytest.importorskip(framework)
+    text, ending = MIGRATIONS[framework]
+    Path("shop").mkdir()
+    Path("settings.py").write_text(SETTINGS)
+    with here.lock("migrate"):
+        worker = host.start("-c", snippet("deployment", text) + ending, COORD_DATA_DIR="shared")
+        await_waiter()
+        assert "migrating" not in worker.errors and worker.output == ""
+    until(lambda: "started" in worker.output, "the worker loads")
+    worker.send()
+    worker.wait()
+
+
+#: The start of each command in the table of workers, and the file and the snippet that it names.
+WORKERS = {
+    "coord worker app:app": ("app.py", "Coord(here, app)  # jobs run"),
+    "coord worker main:here": ("main.py", "async def migrate"),
+    "python manage.py coord worker": ("shop/jobs.py", "def clear_sessions"),
+}
+
+
+@pytest.mark.parametrize("line", slow(*WORKERS))
+def test_each_command_for_a_dedicated_worker_runs_the_job(host, here, line):
+    for module in "django", "fastapi", "flask":
+        pytest.importorskip(module)
+    name, text = WORKERS[line]
+    Path("shop").mkdir()
+    Path("settings.py").write_text(SETTINGS)
+    Path("manage.py").write_text("import django.core.management as management\nmanagement.execute_from_command_line()")
+    Path(name).write_text(re.sub(r'"0 2 \* \* \*"|(?<="report", )10', "1", snippet("deployment", text)))
+    variables = {"COORD_DATA_DIR": "shared", "COORD_SERVE": 0, "DJANGO_SETTINGS_MODULE": "settings"}
+    program, *arguments = inline("deployment", line).split()
+    if program == "python":
+        host.run("manage.py", "migrate", **variables)
+    worker = host.start(*(arguments if program == "python" else ["-m", program, *arguments]), **variables)
+    until(lambda: "reports/last" in here.config or "sessions/deleted" in here.config, "the job runs")
+    if program == "python":
+        assert "sessions/clear" in host.run(
+            *inline("deployment", "python manage.py coord job").split()[1:], **variables
+        )
+    assert worker.terminate() == 0
+    assert "migrating" not in worker.errors, "the worker runs no lifespan"
+
+
+BEAT = """
+import os
+from celery import Celery, signals
+app = Celery("app", broker="memory://")
+app.conf.beat_schedule = {"tick": {"task": "tick", "schedule": 0.2}}
+signals.after_task_publish.connect(lambda **details: open(f"sent-{os.getpid()}", "a").close(), weak=False)
+"""
+
+
+@pytest.mark.slow
+def test_one_beat_sends_and_another_takes_over(host, here):
+    def senders():
+        return [each for each in beats if Path(f"sent-{each.pid}").exists()]
+
+    pytest.importorskip("celery")
+    Path("coordination.py").write_text(snippet("integrations", "# coordination.py", {"/var/lib/app/coord": "shared"}))
+    setting = snippet("integrations", "app.conf.coordinator")
+    Path("app.py").write_text(BEAT + setting)
+    beats = [host.start("-m", *setting.partition("# ")[2].split()) for _ in range(2)]
+    until(lambda: all(f"-{each.pid}" in command("elections", "coord election ls") for each in beats), "two candidates")
+    (leader,) = until(senders, "a beat sends the task")
+    assert here.config.keys("celery-beat/app/")
+    leader.terminate()
+    until(lambda: len(senders()) == 2, "the other beat takes over")
+
+
+@pytest.mark.slow
+def test_the_handler_returns_503_after_the_majority_is_lost(harness):
+    pytest.importorskip("flask")
+    hosts = harness.deploy("three_hosts")
+    (hosts[0].directory / "coordination.py").write_text(snippet("integrations", "# coordination.py"))
+    others = [host.start("-c", OPENING + "here.wait()", forked=True) for host in hosts[1:]]
+    web = hosts[0].start("-c", snippet("integrations", "@app.errorhandler") + CONSOLE)
+    assert web.read() == "ready"
+    until(lambda: web.ask("app.test_client().get('/flags').status_code") == "200", "the group starts")
+    for other in others:
+        other.kill()
+    until(lambda: web.ask("app.test_client().get('/flags').status_code") != "200", "the request fails")
+    assert (
+        web.ask("(reply := app.test_client().get('/flags')).status_code, reply.headers['Retry-After']") == "(503, '5')"
+    )
+
+
+#: The start of a mount in the table of operating-jobs.md, with the application's setup and a function that returns the
+#: response to a GET request.
+MOUNTS = {
+    "app.register_blueprint": """
+from flask import Flask
+from coord.contrib.flask import dashboard
+app = Flask("shop")
+{mount}
+get = lambda path: app.test_client().get(path, follow_redirects=True)
+""",
+    "app.mount": """
+import asyncio, httpx
+from fastapi import FastAPI
+from coord.contrib import dashboard
+app = FastAPI()
+{mount}
+client = httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://shop.test", follow_redirects=True)
+get = lambda path: asyncio.run(client.get(path))
+""",
+    "DispatcherMiddleware": """
+from flask import Flask
+from werkzeug.middleware.dispatcher import DispatcherMiddleware
+from werkzeug.test import Client
+from coord.contrib import dashboard
+app = Flask("shop")
+client = Client({mount})
+get = lambda path: client.get(path, follow_redirects=True)
+""",
+}
+
+
+@pytest.mark.parametrize("mount", slow(*MOUNTS))
+def test_the_mounted_dashboard_shows_the_jobs_only_to_an_admin(console, mount):
+    for module in "fastapi", "flask", "httpx":
+        pytest.importorskip(module)
+    application = MOUNTS[mount].format(mount=inline("operating-jobs", mount))
+    web = console(snippet("schedules", "def sweep") + "users = [None]\nadmin_name = lambda _: users[-1]" + application)
+    assert web.ask("get('/coord/jobs.json').status_code") == "403"
+    web.ask("users.append('ada')")
+    assert web.ask("'<title>' in get('/coord').text") == "True"
+    until(lambda: "reports/nightly" in web.ask("get('/coord/jobs.json').text"), "the dashboard lists the job")

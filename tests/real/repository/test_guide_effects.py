@@ -31,12 +31,13 @@ from support.waiting import LONG_WAIT, MAX_WAIT, until
 
 #: Answers each expression on stdin with its value, or with the name of its exception.
 CONSOLE = """
-import sys
+import sys, traceback
 print("ready", flush=True)
 for line in sys.stdin:
     try:
         print(repr(eval(line)), flush=True)
     except (Exception, SystemExit) as error:
+        traceback.print_exc()
         print(type(error).__name__, flush=True)
 """
 #: The start of the pages whose later snippets continue the first one.
@@ -340,6 +341,7 @@ def test_the_commands_change_and_restore_settings(here, console):
     assert worker.ask("list(config.values('flags/'))") == repr([True, 1.0, b"\0\xff"])
 
 
+@pytest.mark.slow
 def test_the_watch_command_prints_the_history_and_then_waits(host, here):
     here.config["flags/a"] = 1
     here.config["flags/a"] = 2
@@ -354,6 +356,7 @@ def test_the_watch_command_prints_the_history_and_then_waits(host, here):
 # schedules.md, schedule-sets.md and operating-jobs.md
 
 
+@pytest.mark.slow
 def test_two_workers_sweep_once_per_due_time(here, start):
     here.config["scratch/a"] = 1
     changes = {'"sweep", 30': '"sweep", 1', "sweep():": "sweep(due):\n    print(due.timestamp())"}
@@ -444,6 +447,7 @@ def test_the_job_commands_operate_the_nightly_report(here, start):
     assert job_state("reports/nightly") is None
 
 
+@pytest.mark.slow
 def test_cancel_ends_a_run_that_hangs(host, here, start):
     page = "operating-jobs"
     hang = "send_report(due, hold):\n    print('hangs')\n    hold.stopping.wait()\n    print('ended')\n    hold.check()"
@@ -459,6 +463,7 @@ def test_cancel_ends_a_run_that_hangs(host, here, start):
     assert "reports/last" not in here.config
 
 
+@pytest.mark.slow
 def test_the_items_of_a_set_run_in_a_later_process(here, start, console):
     code = snippet("schedule-sets", "def report(", {"coord-data": "shared"})
     start(code.replace("hours=1", "hours=-1")).wait()
@@ -526,6 +531,7 @@ def test_a_worker_continues_only_after_the_migration(here, start, succeeds):
 
 
 @needs_promtool
+@pytest.mark.slow
 def test_the_custom_alert_fires_if_a_once_job_is_not_called(host):
     code = snippet("once", "def send_report", {"reports/nightly": "export"})
     pattern = r'(coord_job_last_success_timestamp_seconds{[^}]*name="export"[^}]*}) ([1-9][\d.e+]+)'
@@ -631,7 +637,7 @@ def test_the_lifespan_keeps_a_copy_of_the_flags(here, start):
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# deployment.md and integrations.md. test_deployment_guide.py runs the servers.
+# deployment.md, integrations.md and the dashboard. test_deployment_guide.py runs the servers.
 
 MIGRATIONS = {
     "fastapi": ("async def migrate", LIFESPAN),
@@ -770,3 +776,51 @@ def test_the_mounted_dashboard_shows_the_jobs_only_to_an_admin(console, mount):
     web.ask("users.append('ada')")
     assert web.ask("'<title>' in get('/coord').text") == "True"
     until(lambda: "reports/nightly" in web.ask("get('/coord/jobs.json').text"), "the dashboard lists the job")
+
+
+DJANGO_SITE = """
+import django
+from django.conf import settings
+from django.core.management import call_command
+from django.test import Client
+from django.urls import include, path
+settings.configure(
+    BASE_DIR=".",
+    COORD={"data_dir": "shared"},
+    SECRET_KEY="test",
+    ALLOWED_HOSTS=["testserver"],
+    ROOT_URLCONF="__main__",
+    DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}},
+    INSTALLED_APPS=[*(f"django.contrib.{app}" for app in ("auth", "contenttypes", "sessions")), "coord.contrib.django"],
+    MIDDLEWARE=[
+        "django.contrib.sessions.middleware.SessionMiddleware",
+        "django.contrib.auth.middleware.AuthenticationMiddleware",
+    ],
+)
+django.setup()
+urlpatterns = [MOUNT]
+call_command("migrate", verbosity=0)
+from django.contrib.auth.models import User
+client = Client()
+"""
+
+
+@pytest.mark.parametrize("page", slow("operating-jobs", "changing-settings"))
+def test_the_dashboard_of_django_shows_values_only_with_a_prefix(here, console, page):
+    pytest.importorskip("django")
+    here.config["flags/motto"] = "onwards"
+    web = console(DJANGO_SITE.replace("MOUNT", inline(page, 'path("coord"')))
+    assert web.ask("client.get('/coord/jobs.json').status_code") in ("302", "403")
+    web.ask("client.force_login(User.objects.create_superuser('ada'))")
+    assert web.ask("'<title>' in client.get('/coord/').content.decode()") == "True"
+    assert ("onwards" in web.ask("client.get('/coord/coord-settings.json').content")) == (page == "changing-settings")
+
+
+@pytest.mark.slow
+def test_a_watch_that_starts_during_an_outage_opens_later(harness):
+    first, *others = harness.deploy("three_hosts", PYTHONUNBUFFERED=1)
+    watch = inline("config-map", 'config.watch("flags/"')
+    worker = start_console(first, f"{OPENING}fn = lambda event: print(event.key)\n{watch}\n")
+    for other in others:
+        other.start("-c", f"{OPENING}config['flags/a'] = 1\nhere.wait()", forked=True)
+    assert worker.read() == "flags/a"

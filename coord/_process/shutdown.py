@@ -33,7 +33,7 @@ from coord._platform.forks import WeakOrderedSet
 from coord._platform.logs import Log
 from coord._platform.modules import imported
 from coord._platform.signals import TERMINATION, die_of
-from coord._process import exit_threads, frameworks, stop_limits
+from coord._process import exit_threads, frameworks, stop_limits, uwsgi
 from coord.errors import ConfigurationError
 
 _log = Log("coord.host")
@@ -93,6 +93,7 @@ def register(obj: Stoppable, *, leaves: bool = False) -> None:
         _started.clear()
         _leaving.clear()
         _hook_into_child_exit()
+        uwsgi.protect_exit()
     unregister(obj)
     (_leaving if leaves else _started).add(obj)
 
@@ -236,6 +237,7 @@ def _on_main_ended() -> None:
     if _has_main_ended:
         return
     _has_main_ended = True
+    uwsgi.begin_exit(_stop_all)
     try:
         if _running() and _survives_duplicate_stop(exit_threads.has_application_ended)():
             _drain()

@@ -21,12 +21,6 @@ from support.checkout import search_path
 from support.programs import Program
 from support.waiting import MAX_WAIT
 
-# By default, SIGTERM makes uWSGI reload, and --die-on-term makes it interrupt its workers.
-UWSGI = (
-    "real.contrib.run_uwsgi --master --processes 2 --enable-threads --need-app --http-socket {socket} "
-    f"--hook-master-start 'unix_signal:15 gracefully_kill_them_all' --binary-path '{sys.executable}'"
-)
-
 _pause = threading.Event()
 
 

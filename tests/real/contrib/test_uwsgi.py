@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from support.server import Server
+from support.server_options import UWSGI, checked
 from support.waiting import until
 
 pytestmark = pytest.mark.newest
@@ -23,16 +24,7 @@ pytest.importorskip("pyuwsgi")
     ],
 )
 def test_workers_share_one_member(directory: Path, option: tuple[str, ...]) -> None:
-    options = ["--master", "--processes", "3", "--enable-threads", "--die-on-term", *option]
-    with Server(
-        directory,
-        "real.contrib.run_uwsgi",
-        "--http-socket",
-        "{socket}",
-        "--module",
-        "real.contrib.wsgi",
-        *options,
-    ) as server:
+    with Server(directory, *checked(f"{UWSGI} --processes 3 --module real.contrib.wsgi"), *option) as server:
         _, asked = server.ask_all(3)
         assert server.get()["count"] == asked + 1
         assert server.stop() == 0, server.log()

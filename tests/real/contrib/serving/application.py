@@ -2,15 +2,20 @@
 
 import importlib
 import os
+import signal
 import sys
+import threading
 import time
 
 import coord
+from coord._process import stop_limits
 from coord._process.coordinators import serving
 from real.contrib.serving.notes import DATA, note
 
 # On a busy machine, the workers may take longer to start than a master normally waits for them.
 serving.UNSERVED_SECONDS = float(os.environ.get("UNSERVED_SECONDS", 300))
+# On a busy machine, a test may also need more than a second to send the duplicate of a signal.
+stop_limits.DUPLICATE_SECONDS = float(os.environ.get("DUPLICATE_SECONDS", stop_limits.DUPLICATE_SECONDS))
 #: Whether the application uses `coord.from_env` and the plugins, or `coord.open` and `start`.
 PLUGINS = os.environ.get("RULE") == "from_env"
 
@@ -24,6 +29,14 @@ else:
 if DATA.with_name("edited.py").exists():  # a module that a test edits to trigger a reloader
     sys.path.append(str(DATA.parent))
     importlib.import_module("edited")
+
+
+if os.environ.get("IDLE_THREAD"):  # a thread to which a test can send a signal
+    idle = threading.Thread(target=threading.Event().wait, daemon=True)
+    idle.start()
+    note("thread", idle.native_id)
+if os.environ.get("EARLY_SIGHUP"):  # the master's signal arrives after C's exit has started, but before Python's
+    sys.modules["uwsgi"].atexit = lambda: signal.raise_signal(signal.SIGHUP)
 
 
 def wait_while(name):
@@ -69,5 +82,6 @@ def task(waits=True):
 
 def wsgi(environ, start_response):
     note("request")
+    wait_while("busy")
     start_response("200 OK", [("Content-Length", "1")])
     return [b"0"]

@@ -3,11 +3,10 @@
 Other tests change these settings:
 
 - gunicorn: `--graceful-timeout`, and a hook that calls `gc.freeze`.
-- uWSGI: the effect of SIGTERM, `--enable-threads` and `--need-app`.
+- uWSGI: the options of the manual, which include the effect of SIGTERM.
 - Celery, RQ and Dramatiq: gossip, mingle, prefetching, recycling, polling intervals and middleware.
 """
 
-import shlex
 import signal
 import sys
 from contextlib import ExitStack, contextmanager
@@ -18,6 +17,7 @@ from real.contrib.serving.events import events
 from real.contrib.serving.setups import Setup, await_workers, during_a_run, pids, prepare, roles, send_tasks, serving
 from support.ports import free_port
 from support.server import Server
+from support.server_options import checked
 from support.waiting import LONG_WAIT, until
 
 pytestmark = [
@@ -43,7 +43,7 @@ SETUPS = {
 @contextmanager
 def started(name, directory, request):
     pytest.importorskip(name)
-    command = shlex.split(SETUPS[name].command.format(socket="{socket}", directory=directory))
+    command = checked(SETUPS[name].command.format(socket="{socket}", directory=directory))
     with ExitStack() as stack:
         variables = prepare(name, "from_env", directory, stack, request)
         # Before version 2, Dramatiq's default middleware serves metrics on all interfaces.

@@ -2,7 +2,6 @@
 
 import os
 import re
-import shlex
 import signal
 import subprocess
 from importlib.util import find_spec
@@ -10,7 +9,8 @@ from importlib.util import find_spec
 import pytest
 
 import coord
-from support.server import UWSGI, Server
+from support.server import Server
+from support.server_options import PRELOAD, UVICORN, UWSGI, checked
 from support.slow import slow
 from support.waiting import MAX_WAIT, until
 
@@ -52,13 +52,17 @@ app.get("/")(lambda: os.getpid())
 GUNICORN = "gunicorn shop:app --bind unix:{socket}"
 SERVERS = {
     "gunicorn": (WSGI, f"{GUNICORN} --workers 2", ["gunicorn"]),
-    "preload": (WSGI, f"{GUNICORN} --preload", ["gunicorn"]),
+    "preload": (WSGI, f"{GUNICORN} {PRELOAD}", ["gunicorn"]),
     "gevent": (WSGI, f"{GUNICORN} -k gevent", ["gunicorn", "gevent"]),
     "lifespan": (ASGI, f"{GUNICORN} --workers 2 -k uvicorn.workers.UvicornWorker", ["gunicorn", "uvicorn", "fastapi"]),
-    "uvicorn": (ASGI, "uvicorn shop:app --uds {socket}", ["uvicorn", "fastapi"]),
+    "uvicorn": (ASGI, f"{UVICORN} shop:app", ["uvicorn", "fastapi"]),
     "uwsgi": (WSGI, f"{UWSGI} --lazy-apps --module shop:app", ["pyuwsgi"]),
     "uwsgi-master": (WSGI, f"{UWSGI} --py-call-uwsgi-fork-hooks --module shop:app", ["pyuwsgi"]),
-    "uwsgi-single": (WSGI, UWSGI.replace("--master --processes 2", "--module shop:app"), ["pyuwsgi"]),
+    "uwsgi-single": (
+        WSGI,
+        "real.contrib.run_uwsgi --enable-threads --need-app --http-socket {socket} --module shop:app",
+        ["pyuwsgi"],
+    ),
 }
 FAILED_ATTEMPT = "cannot use its group"
 
@@ -69,7 +73,7 @@ def serve(directory, kind, **variables):
         pytest.skip(f"needs {missing}")
     (directory / "shop.py").write_text(SETUP + source)
     variables["COORD_ENDPOINTS"] = f"ipc://{directory}/member"
-    return Server(directory, *shlex.split(command), variables=variables, cwd=directory)
+    return Server(directory, *checked(command), variables=variables, cwd=directory)
 
 
 def member(directory):

@@ -12,7 +12,8 @@ import pytest
 
 from real.contrib.serving.events import events
 from support.ports import free_port
-from support.server import UWSGI, Server
+from support.server import Server
+from support.server_options import UVICORN, UWSGI, checked
 from support.waiting import MAX_WAIT, until
 
 pytestmark = pytest.mark.newest
@@ -60,9 +61,9 @@ ROWS = {
     "granian-asgi": Row(
         "granian real.contrib.serving.shop:fastapi --factory --interface asgi --uds {socket}", WITH_LIFESPAN
     ),
-    "uvicorn": Row("uvicorn real.contrib.serving.shop:fastapi --factory --uds {socket}", WITH_LIFESPAN),
+    "uvicorn": Row(f"{UVICORN} real.contrib.serving.shop:fastapi --factory", WITH_LIFESPAN),
     "uvicorn-no-lifespan": Row(
-        "uvicorn real.contrib.serving.shop:fastapi --factory --uds {socket} --lifespan off",
+        f"{UVICORN} real.contrib.serving.shop:fastapi --factory --lifespan off",
         "elected",
         needs_request=True,
         warning=NO_LIFESPAN,
@@ -71,7 +72,7 @@ ROWS = {
         "daphne real.contrib.serving.shop:fastapi_app --unix-socket {socket}", "elected finished", needs_request=True
     ),
     "uvicorn-wsgi-adapter": Row(
-        "uvicorn real.contrib.serving.shop:flask_as_asgi --factory --uds {socket}",
+        f"{UVICORN} real.contrib.serving.shop:flask_as_asgi --factory",
         needs_request=True,
         stop=signal.SIGINT,
     ),
@@ -83,7 +84,7 @@ ROWS = {
 @pytest.mark.parametrize("name", ROWS)
 def test_the_work_runs_between_startup_and_shutdown(directory, name):
     row = ROWS[name]
-    command = shlex.split(row.command.replace("{port}", str(free_port())))
+    command = checked(row.command.replace("{port}", str(free_port())))
     home = dict.fromkeys(["HOME", "XDG_RUNTIME_DIR"], str(directory))  # for gunicorn's control socket
 
     def steps():

@@ -93,7 +93,6 @@ def register(obj: Stoppable, *, leaves: bool = False) -> None:
         _started.clear()
         _leaving.clear()
         _hook_into_child_exit()
-        uwsgi.protect_exit()
     unregister(obj)
     (_leaving if leaves else _started).add(obj)
 
@@ -237,7 +236,7 @@ def _on_main_ended() -> None:
     if _has_main_ended:
         return
     _has_main_ended = True
-    uwsgi.begin_exit(_stop_all)
+    uwsgi.begin_exit()
     try:
         if _running() and _survives_duplicate_stop(exit_threads.has_application_ended)():
             _drain()

@@ -38,8 +38,6 @@ ABORT_SECONDS = GRACE_SECONDS
 #: For this long after the start of an exit, another `sys.exit(0)` counts as a duplicate of the same signal. So does
 #: SIGTERM in a uWSGI worker.
 DUPLICATE_SECONDS = 1.0
-#: SIGALRM ends a uWSGI worker after this long if SIGTERM has started its exit on another thread than the main one.
-OTHER_THREAD_SECONDS = 45
 #: An exit waits this long for busy executors. After that, their tasks count as threads of the application.
 EXECUTOR_SECONDS = 3.0
 #: An exit that waits longer than this for child processes is reported. gunicorn and Kubernetes would have killed it.

@@ -7,12 +7,10 @@ from __future__ import annotations
 
 import os
 import sys
-import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
-from coord._platform import forks
 from coord._platform.clock import clock
 from coord._platform.posix import signal
 from coord._platform.signals import die_of
@@ -124,53 +122,15 @@ def _is_supervised_worker() -> bool:
     return is_worker() and os.getppid() == getattr(_api(), "masterpid", int)()
 
 
-def _is_sigterm_on_other_thread() -> bool:
-    """Return whether uWSGI's handler of SIGTERM has interrupted this thread, and this is not the main thread.
+def begin_exit() -> None:
+    """Let an exiting worker survive the duplicate of its stop signal. A later SIGTERM ends it, in case it is stuck.
 
-    The kernel picks another thread if the main one has a signal pending. coord's threads cannot block SIGTERM, because
-    the programs that a job starts would inherit that.
-    """
-    blocked = signal.pthread_sigmask(signal.SIG_BLOCK, [])
-    # A handler blocks its own signal, whereas uWSGI's request threads block SIGINT too.
-    is_in_handler = signal.SIGTERM in blocked and signal.SIGINT not in blocked
-    return is_in_handler and threading.current_thread() is not threading.main_thread()
-
-
-def protect_exit() -> None:
-    """Make a worker ignore SIGHUP and SIGTERM from the moment at which it calls C's `exit`.
-
-    If all processes are signalled, a worker gets SIGTERM, and SIGHUP from its master. uWSGI's handlers both call
-    `exit`, and the second call would end the process in the middle of Python's exit. Python's hooks run too late to
-    prevent that, because the two signals are only microseconds apart.
+    If all processes are signalled, a worker gets SIGTERM, and SIGHUP from its master. uWSGI's handlers both call C's
+    `exit`, and the second call would end the process in the middle of Python's exit. Python has no earlier hook, so a
+    duplicate that arrives before this call still does that.
     """
     if not _is_supervised_worker():
         return
-    with suppress(ImportError, OSError, AttributeError):  # `begin_exit` still covers a later signal
-        with forks.importing("ctypes"):
-            import ctypes  # optional in some Python builds
-
-        libc = ctypes.CDLL(None)
-        for number in (signal.SIGHUP, signal.SIGTERM):
-            # The form of `atexit` that takes an argument. These handlers are newer than uWSGI's, so they run first.
-            libc["__cxa_atexit"](libc.sigignore, ctypes.c_void_p(number), None)
-
-
-def begin_exit(stop: Callable[[], None]) -> None:
-    """Let a later SIGTERM end an exiting worker again, in case its exit is stuck. SIGHUP only asks for an exit.
-
-    Handlers also replace the ignoring of `protect_exit`, which the programs that a job starts would inherit.
-
-    stop: stops all coordinators. It is called only if Python's exit cannot complete.
-    """
-    if not _is_supervised_worker():
-        return
-    if _is_sigterm_on_other_thread():
-        # Python would wait forever for the main thread. The interrupted thread may also hold a lock that `stop` needs.
-        signal.alarm(stop_limits.OTHER_THREAD_SECONDS)
-        try:
-            stop()
-        finally:
-            os._exit(0)
     deadline = clock() + stop_limits.DUPLICATE_SECONDS
 
     def on_signal(number: int, frame: object) -> None:

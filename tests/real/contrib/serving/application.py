@@ -2,9 +2,7 @@
 
 import importlib
 import os
-import signal
 import sys
-import threading
 import time
 
 import coord
@@ -29,14 +27,6 @@ else:
 if DATA.with_name("edited.py").exists():  # a module that a test edits to trigger a reloader
     sys.path.append(str(DATA.parent))
     importlib.import_module("edited")
-
-
-if os.environ.get("IDLE_THREAD"):  # a thread to which a test can send a signal
-    idle = threading.Thread(target=threading.Event().wait, daemon=True)
-    idle.start()
-    note("thread", idle.native_id)
-if os.environ.get("EARLY_SIGHUP"):  # the master's signal arrives after C's exit has started, but before Python's
-    sys.modules["uwsgi"].atexit = lambda: signal.raise_signal(signal.SIGHUP)
 
 
 def wait_while(name):

@@ -217,14 +217,12 @@ def test_only_long_lived_workers_serve_and_their_work_finishes(directory, reques
 
 
 @contextmanager
-def uwsgi(directory, options="", duplicate_seconds=MAX_WAIT, **extra):
+def uwsgi(directory, options="", duplicate_seconds=MAX_WAIT):
     """Run one worker with the manual's options."""
     pytest.importorskip("pyuwsgi")
-    if sys.platform != "linux":
-        pytest.skip("platform: signals a thread by its id")
     command = checked(f"{UWSGI_RECOMMENDED} --module real.contrib.serving.web:wsgi --processes 1 {options}")
     variables = prepare("uwsgi", "from_env", directory, None, None)
-    variables |= {"DUPLICATE_SECONDS": str(duplicate_seconds), "IDLE_THREAD": "1", **extra}
+    variables |= {"DUPLICATE_SECONDS": str(duplicate_seconds)}
     with ThreadPoolExecutor() as pool, Server(directory, *command, variables=variables, cwd=directory) as server:
         until(lambda: roles(server).total() == ROLES, "the worker has all roles")
         yield server, partial(start_request, server, pool)
@@ -239,7 +237,7 @@ def start_request(server, pool):
 
 
 @pytest.mark.parametrize("options", ["", pytest.param("--threads 2", marks=pytest.mark.slow)])
-@pytest.mark.parametrize("signalled", ["busy", "worker-first", "master-first", "other-thread"])
+@pytest.mark.parametrize("signalled", ["busy", "worker-first", "master-first"])
 def test_uwsgi_stops_on_sigterm_after_its_work_has_finished(directory, signalled, options):
     def terminate(worker):
         master = server.process.pid
@@ -250,19 +248,13 @@ def test_uwsgi_stops_on_sigterm_after_its_work_has_finished(directory, signalled
             (directory / "busy").unlink()
             assert response.result() == 0
         else:
-            thread = int(events(server, "thread")[0][1])  # Linux prefers the thread whose id `kill` gets
-            orders = {
-                "worker-first": (worker, master),
-                "master-first": (master, worker),
-                "other-thread": (thread, master),
-            }
-            first, second = orders[signalled]
+            first, second = (worker, master) if signalled == "worker-first" else (master, worker)
             send_signal(server, first, signal.SIGTERM, worker)
             os.kill(second, signal.SIGTERM)
         until(lambda: "graceful shutdown triggered" in server.log(), "the master starts to shut down")
         until(lambda: not roles(server), "the worker starts to shut down")
 
-    with uwsgi(directory, options, EARLY_SIGHUP="1" if signalled == "worker-first" else "") as (server, request):
+    with uwsgi(directory, options) as (server, request):
         during_a_run(server, terminate)
         assert server.process.wait(MAX_WAIT) == 0
         assert events(server, "ended") == events(server, "began")

@@ -96,19 +96,19 @@ def test_run_returns_after_an_ending_between_two_terms(ending, monkeypatch):
     run(main())
 
 
-def test_closing_after_a_crash_keeps_the_exception():
+def test_a_resignation_in_an_except_clause_ends_the_function():
     async def main():
         async with one() as here:
             election = here.election("daemon")
 
             async def serve(leadership):
                 try:
-                    raise KeyError("crash")
-                finally:
-                    await election.close()
+                    raise ConnectionError
+                except ConnectionError:
+                    await election.resign()
+                return "worked after the resignation"
 
-            with pytest.raises(KeyError):
-                await election.run(serve)
+            assert await election.run(serve) is None
 
     run(main())
 

@@ -137,7 +137,7 @@ def test_a_loop_that_returns_early_is_logged_again_after_a_fork_but_not_after_a_
 
 
 def denied_announcement():
-    caller = mock.Mock(options=STEADY, jobs=mock.Mock(stopping=False))
+    caller = mock.Mock(options=STEADY, is_ending_work=False)
     announcer = Announcer(caller, mock.Mock(clock=lambda: 0.0), dict, lambda: None)
     return lambda: announcer._on_error(coord.AuthenticationError("denied"), 0)
 

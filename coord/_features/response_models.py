@@ -14,7 +14,8 @@ from inspect import Signature, signature, unwrap
 from types import NoneType, SimpleNamespace, UnionType
 from typing import Annotated, Any, Union, get_args, get_origin, get_type_hints
 
-from coord._platform.callbacks import implementation
+from coord._features.usage import misuse
+from coord._platform.callbacks import implementation, name_of
 
 if sys.version_info >= (3, 14):
     from annotationlib import Format
@@ -51,13 +52,24 @@ class ShownSignature(Signature):
             model = _resolved_annotation(self.function)
             if not _is_model(model):
                 return self.empty
+        except Exception:  # an annotation is an arbitrary expression, and the application works without it
+            return self.empty
+        try:
             if self.may_skip:
                 model = model | None
             # Only FastAPI can decide whether it supports every field, both in a route and in the OpenAPI schema.
             trial = sys.modules["fastapi"].FastAPI()
             trial.add_api_route("/", lambda: None, response_model=model)
             trial.openapi()
-        except Exception:  # an annotation is an arbitrary expression, and the application works without it
+        except Exception as error:  # showing the model would crash the application's import or its OpenAPI page
+            misuse.warn(
+                "response model",
+                "FastAPI cannot use the return annotation of %s as a response model yet (%s), so coord hides it. If "
+                "this function is an endpoint, its responses keep the fields that the model omits. Define every type "
+                "of the model above the route, or pass response_model= to the route.",
+                name_of(self.function),
+                type(error).__name__,
+            )
             return self.empty
         return model
 

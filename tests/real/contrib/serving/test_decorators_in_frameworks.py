@@ -10,6 +10,8 @@ from typing import Annotated, Optional
 import pytest
 
 import coord.aio
+from coord._features.usage import misuse
+from coord._platform.warn_once import WarnOnce
 from coord.testing import in_memory
 
 pytestmark = pytest.mark.newest
@@ -122,6 +124,22 @@ def test_the_forms_of_a_response_model(here, annotation):
 )
 def test_any_other_annotation_stays_hidden(here, annotation):
     assert post(here.sync.locked("name")(returning(annotation))) == (ROW, {})
+
+
+@pytest.mark.parametrize(
+    ("annotation", "options", "is_warned"),
+    [
+        (WithUndefined, {}, True),
+        (WithUndefined, {"response_model": Customer}, False),
+        (WithUndefined, {"response_model": None}, False),
+        (Customer, {}, False),
+        (Row, {}, False),
+    ],
+)
+def test_a_model_that_cannot_filter_the_response_is_reported(here, caplog, monkeypatch, annotation, options, is_warned):
+    monkeypatch.setattr(misuse, "_warned", WarnOnce())
+    post(here.sync.locked("name")(returning(annotation)), **options)
+    assert ("keep the fields that the model omits" in caplog.text) is is_warned
 
 
 def test_the_route_s_own_response_model_wins(here):

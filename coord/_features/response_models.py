@@ -50,10 +50,11 @@ class ShownSignature(Signature):
         assert self.function is not None
         try:
             model = _resolved_annotation(self.function)
-            if not _is_model(model):
+            if not _contains_model(model):
                 return self.empty
         except Exception:  # an annotation is an arbitrary expression, and the application works without it
             return self.empty
+        is_supported = _is_model(model)
         try:
             if self.may_skip:
                 model = model | None
@@ -62,16 +63,24 @@ class ShownSignature(Signature):
             trial.add_api_route("/", lambda: None, response_model=model)
             trial.openapi()
         except Exception as error:  # showing the model would crash the application's import or its OpenAPI page
-            misuse.warn(
-                "response model",
-                "FastAPI cannot use the return annotation of %s as a response model yet (%s), so coord hides it. If "
-                "this function is an endpoint, its responses keep the fields that the model omits. Define every type "
-                "of the model above the route, or pass response_model= to the route.",
-                name_of(self.function),
-                type(error).__name__,
-            )
+            if is_supported:
+                reason = f"FastAPI cannot use it as a response model yet ({type(error).__name__})"
+                self._warn(reason, "Define every type of the model above the route, or pass")
+            return self.empty
+        if not is_supported:
+            self._warn("it is not a single model, or a list or an optional of one", "Pass")
             return self.empty
         return model
+
+    def _warn(self, reason: str, remedy: str) -> None:
+        misuse.warn(
+            "response model",
+            "coord hides the return annotation of %s from FastAPI, because %s. If this function is an endpoint, its "
+            "responses keep the fields that the model omits. %s response_model= to the route.",
+            name_of(self.function),
+            reason,
+            remedy,
+        )
 
 
 def _resolved_annotation(fn: Callable[..., Any]) -> Any:
@@ -84,6 +93,11 @@ def _resolved_annotation(fn: Callable[..., Any]) -> Any:
     holder = SimpleNamespace(__annotations__={"return": declared.return_annotation})
     # With separate locals, `typing` does not reuse the value that the same string had in another module.
     return get_type_hints(holder, names, {}, include_extras=True)["return"]
+
+
+def _contains_model(annotation: Any) -> bool:
+    """Return whether a model occurs anywhere in `annotation`, as in a union of models or a dict of them."""
+    return _is_model(annotation) or any(map(_contains_model, get_args(annotation)))
 
 
 def _is_model(annotation: Any) -> bool:

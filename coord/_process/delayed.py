@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 from coord._platform import forks, green_threads
 from coord._platform.logs import blocking_logger
-from coord._process import gunicorn
+from coord._process import gunicorn, uwsgi
 
 #: Seconds between two checks of whether a call is still postponed.
 _POLL_SECONDS = 0.05
@@ -40,4 +40,5 @@ def call_later(
 
     # `Thread.start` would wait for the thread. Under gevent, that would run the parent's greenlets inside the hook.
     # And while `threading` knows of a second thread, gevent's patches break the locks of the imports in progress.
-    _thread.start_new_thread(wait_and_call, ())
+    with uwsgi.blocking_sighup():
+        _thread.start_new_thread(wait_and_call, ())

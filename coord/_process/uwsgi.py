@@ -12,11 +12,15 @@ from contextlib import contextmanager, suppress
 from typing import Any
 
 from coord._platform.clock import clock
+from coord._platform.logs import Log
 from coord._platform.posix import signal
 from coord._platform.signals import die_of
+from coord._platform.warn_once import WarnOnce
 from coord._process import stop_limits
 from coord.errors import ConfigurationError
 
+_log = Log("coord.host")
+_stop_warning = WarnOnce()
 #: One item for each `scoped_start` block in progress.
 _scoped: list[None] = []
 
@@ -101,20 +105,46 @@ def scoped_start() -> Iterator[None]:
 
 @contextmanager
 def starting_threads() -> Iterator[None]:
-    """Call `check_threads`. In a worker, keep SIGHUP from the block's new threads, and from those that they start.
+    """Call `check_threads`, and run the block like `blocking_sighup`."""
+    check_threads()
+    with blocking_sighup():
+        yield
+
+
+@contextmanager
+def blocking_sighup() -> Iterator[None]:
+    """In a worker, keep SIGHUP from the block's new threads, and from those that they start. Safe in a fork hook.
 
     uWSGI's handler calls `exit` on the thread that receives the signal. The running work finishes only if that is the
-    main thread.
+    main thread. Linux picks another thread if the main thread has a pending signal, such as the worker's own SIGTERM.
     """
-    check_threads()
-    if not is_worker():
+    if not is_worker() or signal.SIGHUP in signal.pthread_sigmask(signal.SIG_BLOCK, []):
         yield
         return
-    before = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGHUP])
     try:
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGHUP])
         yield
     finally:
-        signal.pthread_sigmask(signal.SIG_SETMASK, before)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGHUP])
+
+
+def _has_graceful_stop() -> bool:
+    """Return whether uWSGI may have been given a graceful way to stop, even if that way is not SIGTERM."""
+    options = getattr(_api(), "opt", {})
+    # An emperor stops its vassals through a pipe, so their options do not show how they stop.
+    if not options or "UWSGI_EMPEROR_FD" in os.environ or "master-fifo" in options or "exit-on-reload" in options:
+        return True
+    # A value is bytes, or a list for a repeated option. The names of uWSGI's graceful handlers start with "grace".
+    return any(name.startswith("hook-") and " grace" in str(value) for name, value in options.items())
+
+
+def check_stop_options() -> None:
+    """Warn in the first worker if SIGTERM would cut off running work. Call this only in a process that serves work."""
+    if is_worker() and _api().worker_id() == 1 and _stop_warning.is_first() and not _has_graceful_stop():
+        _log.warning(
+            "uWSGI has no option for a graceful stop, so SIGTERM cuts off the background work of a worker that is "
+            'handling a request. Pass --master --hook-master-start "unix_signal:15 gracefully_kill_them_all" to uWSGI.'
+        )
 
 
 def _is_supervised_worker() -> bool:

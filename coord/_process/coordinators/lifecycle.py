@@ -103,6 +103,7 @@ class _Caller(forks.ForkAware, Protocol):
     pid: int
     loop: Loop | None
     serving: Serving
+    declares_work: bool
 
     def running_loop(self) -> Loop: ...
     def reset_lifetime(self, forked: bool) -> None: ...
@@ -303,7 +304,8 @@ class Lifecycle:
                 if origin is State.STOPPED:
                     self._reset_lifetime(forked=False)
                 startups.check()
-                self.backend.begin_lifetime(timeout)
+                with uwsgi.blocking_sighup():
+                    self.backend.begin_lifetime(timeout)
             except BaseException:
                 # The state may belong to a later start of a Node, or to a forked child in which a greenlet continues.
                 if self._startup is startup:
@@ -315,6 +317,12 @@ class Lifecycle:
 
     def on_started(self) -> None:
         self._move(_ON_STARTED)
+        if uwsgi.is_host() and (loop := self._caller.loop) is not None:
+            loop.periodic_tasks.append(self._check_uwsgi_options)  # work may be declared or served after the start
+
+    def _check_uwsgi_options(self) -> None:
+        if self._caller.declares_work and self._caller.serving.active:
+            uwsgi.check_stop_options()
 
     def _on_failure(self, origin: State) -> None:
         """Return to `origin`, where the registrations wait for the next attempt, unless this start has used them up."""

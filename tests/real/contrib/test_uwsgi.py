@@ -2,13 +2,22 @@
 
 from __future__ import annotations
 
+import os
+import re
+import shlex
+import signal
+import sys
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
 
+from real.contrib.serving.setups import during_a_run, events, prepare, roles
 from support.server import Server
-from support.server_options import UWSGI, checked
-from support.waiting import until
+from support.server_options import UWSGI, checked, printed
+from support.waiting import MAX_WAIT, until
 
 pytestmark = pytest.mark.newest
 
@@ -59,3 +68,123 @@ def test_a_watch_keeps_the_master_connected_and_is_reported(directory: Path) -> 
     with start(directory, "from_env", "--enable-threads", "--py-call-uwsgi-fork-hooks", WATCH="1") as server:
         until(lambda: server.get()["changes"], "the watch continues in a worker", interval=0.1)
         until(lambda: "keeps running in uWSGI's master" in server.log(), "the warning")
+
+
+BARE = "--master --enable-threads --need-app"
+#: The manual's options for a supervisor that signals all processes.
+FOR_ALL_PROCESSES = printed("processes", "uwsgi")
+WARNING = "uWSGI has no option for a graceful stop"
+
+
+@contextmanager
+def serving(directory: Path, options: str) -> Iterator[Server]:
+    """Run an application that has a job, a leader hook and a shard function."""
+    command = f"real.contrib.run_uwsgi --http-socket {{socket}} --module real.contrib.serving.web:wsgi {options}"
+    variables = prepare("uwsgi", "from_env", directory, None, None)
+    with Server(directory, *shlex.split(command), variables=variables, cwd=directory) as server:
+        until(lambda: events(server, "ended"), "the job has run")
+        yield server
+
+
+def threads_that_take_sighup(pid: int) -> set[int]:
+    found = set()
+    for task in Path(f"/proc/{pid}/task").iterdir():
+        with suppress(OSError):  # the thread has ended
+            (blocked,) = re.findall(r"SigBlk:\s*(\w+)", (task / "status").read_text())
+            if not int(blocked, 16) & 1 << (signal.SIGHUP - 1):
+                found.add(int(task.name))
+    return found
+
+
+@pytest.mark.parametrize("options", ["", pytest.param("--threads 2", marks=pytest.mark.slow)])
+def test_a_busy_worker_finishes_its_request_and_its_job_if_all_processes_are_signalled(
+    directory: Path, options: str
+) -> None:
+    def terminate(worker: int) -> None:
+        (directory / "busy").touch()
+        response = pool.submit(server.get)
+        until(lambda: events(server, "request"), "the worker handles the request")
+        os.killpg(server.process.pid, signal.SIGTERM)
+        until(lambda: "Gracefully killing worker" in server.log(), "the worker has the master's signal")
+        (directory / "busy").unlink()
+        assert response.result() == 0
+        until(lambda: not roles(server), "the worker starts to shut down")
+
+    with ThreadPoolExecutor() as pool, serving(directory, f"{FOR_ALL_PROCESSES} {options}") as server:
+        during_a_run(server, terminate)
+        assert server.process.wait(MAX_WAIT) == 0
+        assert events(server, "ended") == events(server, "began")
+        assert WARNING not in server.log()
+
+
+def test_an_idle_worker_finishes_its_job_if_all_processes_are_signalled(directory: Path) -> None:
+    def terminate(worker: int) -> None:
+        until(lambda: threads_that_take_sighup(worker) == {worker}, "only the main thread can receive SIGHUP")
+        os.killpg(server.process.pid, signal.SIGTERM)
+        until(lambda: not roles(server), "the worker starts to shut down")
+
+    with serving(directory, FOR_ALL_PROCESSES) as server:
+        during_a_run(server, terminate)
+        assert server.process.wait(MAX_WAIT) == 0
+        assert events(server, "ended") == events(server, "began")
+
+
+@pytest.mark.slow
+def test_the_master_kills_a_worker_that_is_stuck_in_a_request(directory: Path) -> None:
+    with ThreadPoolExecutor() as pool, serving(directory, f"{FOR_ALL_PROCESSES} --worker-reload-mercy 1") as server:
+        (directory / "busy").touch()
+        pool.submit(server.get)
+        until(lambda: events(server, "request"), "the worker handles the request")
+        assert server.stop() == 0
+        assert "NO MERCY" in server.log()
+
+
+def await_periodic_tasks(server: Server) -> None:
+    runs = len(events(server, "ended"))
+    until(lambda: len(events(server, "ended")) >= runs + 2, "the job has run twice more")
+
+
+@pytest.mark.parametrize(
+    "options", [f"{BARE} --processes 2", pytest.param("--enable-threads --die-on-term", marks=pytest.mark.slow)]
+)
+def test_one_worker_warns_about_a_missing_stop_hook(directory: Path, options: str) -> None:
+    with serving(directory, options) as server:
+        until(lambda: WARNING in server.log(), "the warning")
+        await_periodic_tasks(server)
+        (warning,) = re.findall(f"{WARNING}.*", server.log())
+        (advice,) = re.findall("Pass (.*) to uWSGI", warning)
+        assert set(shlex.split(advice)) <= set(shlex.split(UWSGI))
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        pytest.param(printed("integrations", "uwsgi"), id="manual"),
+        *(
+            pytest.param(f"{BARE} {option}", marks=pytest.mark.slow, id=option)
+            for option in ("--ini stop.ini", "--master-fifo fifo", "--exit-on-reload")
+        ),
+    ],
+)
+def test_no_warning_with_a_graceful_way_to_stop(directory: Path, options: str) -> None:
+    hooks = ("print:started", "unix_signal:3 gracefully_kill_them_all")
+    (directory / "stop.ini").write_text("[uwsgi]\n" + "".join(f"hook-master-start = {hook}\n" for hook in hooks))
+    with serving(directory, options) as server:
+        await_periodic_tasks(server)
+        assert WARNING not in server.log()
+
+
+@pytest.mark.slow
+def test_no_warning_in_a_vassal(directory: Path) -> None:
+    launcher = directory / "uwsgi"
+    launcher.write_text(f'#!/bin/sh\nexec {shlex.quote(sys.executable)} -m real.contrib.run_uwsgi "$@"\n')
+    launcher.chmod(0o755)
+    (directory / "shop.ini").write_text(
+        "[uwsgi]\nmaster = 1\nenable-threads = 1\nhttp-socket = %dhttp\nmodule = real.contrib.serving.web:wsgi\n"
+    )
+    command = ("real.contrib.run_uwsgi", "--emperor", str(directory / "shop.ini"), "--binary-path", str(launcher))
+    with Server(directory, *command, variables=prepare("uwsgi", "from_env", directory, None, None)) as server:
+        await_periodic_tasks(server)
+        await_periodic_tasks(server)
+        assert WARNING not in server.log()
+        server.stop(signal.SIGINT)

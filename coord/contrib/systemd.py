@@ -1,8 +1,8 @@
 """Reports readiness and liveness to systemd, for services with `Type=notify`.
 
-coord sends `READY=1` once, and `STATUS=` on each change. `coord.health` defines readiness. The coordinator's background
-thread sends `WATCHDOG=1` at least twice per `WatchdogSec`. If that thread hangs or ends, the watchdog expires and
-systemd restarts the service, so stop the coordinator last.
+coord sends `READY=1` once, and `STATUS=` on each change, and retries both every second if sending fails. `coord.health`
+defines readiness. The coordinator's background thread sends `WATCHDOG=1` at least twice per `WatchdogSec`. If that
+thread hangs or ends, the watchdog expires and systemd restarts the service, so stop the coordinator last.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from coord._platform.posix import socket
 from coord._platform.sigpipe import NO_SIGNAL
 from coord._platform.threads import Dispatcher
 from coord.errors import ConfigurationError
+from coord.health import ClientHealth, MemberHealth
 
 _log = Log("coord.host")
 
@@ -65,6 +66,7 @@ class _Notifier:
         self._watchdog = _watchdog_seconds()
         self._ready = False
         self._status = ""
+        self._is_failing = False
 
     def start(self) -> None:
         """Start the pings and the status checks. Runs on the background thread."""
@@ -83,24 +85,34 @@ class _Notifier:
     def _update(self, executor: Dispatcher) -> None:
         """Send any change of the status to systemd, and schedule the next check."""
         why_not = self._health.ready()
-        status = why_not or ("leads its group" if not self._health.leads() else "follows its leader")
+        status = why_not or self._role()
         if not self._loop.running:
             return
         lines = []
         if not why_not and not self._ready:
-            self._ready = True
             lines.append("READY=1")
         if status != self._status:
-            self._status = status
             lines.append(f"STATUS={self._name}: {status}")
-        if lines:
-            self._send("\n".join(lines))
+        if lines and self._send("\n".join(lines)):
+            self._ready = self._ready or not why_not
+            self._status = status
         self._loop.later(_PAUSE, partial(executor.run, partial(self._update, executor)))
 
-    def _send(self, text: str) -> None:
+    def _role(self) -> str:
+        if not isinstance(self._health, MemberHealth | ClientHealth):
+            return "is connected to its group"  # PostgreSQL and etcd have no members that could lead
+        return "follows its leader" if self._health.leads() else "leads its group"
+
+    def _send(self, text: str) -> bool:
+        """Send a notification, and return whether that succeeded. Logs only the first of consecutive failures."""
         try:
             with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as stream:
                 stream.setblocking(False)
                 stream.sendto(text.encode(), NO_SIGNAL, self._address)
         except OSError as error:
-            _log.warning("cannot send %r to systemd: %s", text, error)
+            if not self._is_failing:
+                _log.warning("cannot send %r to systemd: %s", text, error)
+            self._is_failing = True
+            return False
+        self._is_failing = False
+        return True

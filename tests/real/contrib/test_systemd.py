@@ -9,17 +9,22 @@ import sys
 import threading
 from contextlib import ExitStack
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
 import coord
 from coord.contrib import systemd
 from coord.health import WorkerHealth
+from support.harness import STORES, Harness
 from support.node_group import STEADY
 from support.pages import blocks, read, shell_variables
-from support.waiting import MAX_WAIT
+from support.waiting import MAX_WAIT, until
 
 pytestmark = pytest.mark.newest
+
+#: The page's program, which runs until the test closes its input.
+DAEMON = "\n".join([*blocks(read("health-checks")), "import sys; sys.stdin.read()"])
 
 
 def receive(listener: socket.socket) -> list[str]:
@@ -45,15 +50,13 @@ def test_ready_is_followed_by_watchdog_pings(kind: str, tmp_path: Path, monkeypa
 
 
 def test_the_documented_snippets_report_readiness(directory: Path) -> None:
-    # The daemon runs until the test closes its input.
-    program = "\n".join([*blocks(read("health-checks")), "import sys; sys.stdin.read()"])
     with ExitStack() as running:
         for role in "first", "standby":
             listener = running.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM))
             listener.bind(str(directory / role))
             listener.settimeout(MAX_WAIT)
             variables = shell_variables(directory) | {"NOTIFY_SOCKET": str(directory / role)}
-            command = sys.executable, "-c", program
+            command = sys.executable, "-c", DAEMON
             running.enter_context(subprocess.Popen(command, cwd=directory, env=variables, stdin=subprocess.PIPE))
             while "READY=1" not in (lines := receive(listener)):
                 assert "thread of coord" not in lines[0]
@@ -120,3 +123,36 @@ def test_a_socket_without_a_listener_does_not_affect_the_node(tmp_path: Path, mo
         systemd.notify(node)
         node.config["k"] = 1
         assert node.config["k"] == 1
+
+
+def test_a_failed_notification_is_sent_again_and_logged_once(
+    directory: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setenv("NOTIFY_SOCKET", str(directory / "notify"))
+    monkeypatch.setattr(systemd, "_PAUSE", 0.01)
+    with (
+        coord.from_env(data_dir=directory / "shared", options=STEADY, registry=None) as here,
+        socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as listener,
+        mock.patch.object(WorkerHealth, "ready", return_value="") as check,
+    ):
+        until(lambda: not here.health().leads(), "the member leads")
+        systemd.notify(here)
+        until(lambda: check.call_count > 3 and "cannot send" in caplog.text, "several attempts have failed")
+        listener.bind(str(directory / "notify"))
+        listener.settimeout(MAX_WAIT)
+        assert receive(listener) == ["READY=1", f"STATUS={here.name}: leads its group"]
+        assert caplog.text.count("cannot send") == 1
+
+
+@pytest.mark.parametrize("store", STORES)
+def test_the_status_on_a_store_mentions_no_leader(store: str, harness: Harness) -> None:
+    if store == "postgresql":
+        pytest.importorskip("psycopg")
+    (host,) = harness.deploy(store)
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as listener:
+        listener.bind(str(host.directory / "notify"))
+        listener.settimeout(MAX_WAIT)
+        host.start("-c", DAEMON, NOTIFY_SOCKET=host.directory / "notify")
+        while "READY=1" not in (lines := receive(listener)):
+            pass
+    assert lines[1].endswith(": is connected to its group")

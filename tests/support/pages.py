@@ -35,6 +35,13 @@ def blocks(text: str, language: str = "python") -> list[str]:
     return re.findall(rf"^```{language}\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
 
 
+def inline(page: str, start: str) -> str:
+    """Return the page's first line of a shell block, or else its first inline code, that starts with `start`."""
+    text = read(page)
+    found = "".join(blocks(text, "sh")).splitlines() + re.findall(r"(?<!`)`([^`\n]+)`", text)
+    return next(code for code in found if code.startswith(start))
+
+
 def functions(text: str) -> Iterator[tuple[str, str]]:
     """Yield the module and name of each `Class.method()` in the text. The module is the last file linked before it."""
     module = ""

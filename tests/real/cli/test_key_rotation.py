@@ -6,11 +6,20 @@ import sys
 from functools import partial
 from pathlib import Path
 
+import pytest
+
 from support.command_line import NAMES, STEADY, environment, error_line, in_parallel, output, run
 from support.ports import free_addresses
+from support.slow import slow
 from support.waiting import MAX_WAIT, until
 
 PAGE = Path(__file__).parents[3] / "docs/operations/security.md"
+APPLICATION = """
+import sys, coord
+with coord.from_env(data_dir="shared"):
+    print("started", flush=True)
+    sys.stdin.read()
+"""
 
 
 def test_the_public_key_comes_from_the_environment(workdir):
@@ -24,30 +33,40 @@ def test_the_public_key_comes_from_the_environment(workdir):
     assert run("keygen").returncode == run("keygen", "--public", str(key)).returncode == 2
 
 
-def test_a_group_stays_available_during_a_rotation(workdir, start_node):
+@pytest.mark.parametrize("variable", ["COORD_SECRET", *slow("COORD_KEY")])
+@pytest.mark.parametrize("member", ["from_env", *slow("coord node")])
+def test_a_group_stays_available_during_a_rotation(workdir, start_node, harness, member, variable):
     section = PAGE.read_text().partition("### Rotating a shared key")[2].partition("\n## ")[0]
     prepare, revoke = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
     addresses = dict(zip(NAMES, free_addresses(), strict=False))
     peers = ",".join(f"{name}={address}" for name, address in addresses.items())
-    nodes = {}
+    host = harness.host("members", COORD_PEERS=peers, COORD_OPTIONS=STEADY)
+    stops = {}
 
     def shell(script, **variables):
         command = ["sh", "-ec", f'umask 002; coord() {{ "$0" -m coord "$@"; }}\n{script}', sys.executable]
         subprocess.run(command, cwd=workdir, env=environment(**variables), check=True, timeout=MAX_WAIT)
 
     def start(name, variables):
-        flags = "--name", name, "--bind", addresses[name], "--peers", peers, "-d", str(workdir / name)
-        nodes[name] = start_node(*flags, COORD_OPTIONS=STEADY, **variables)
+        if member == "from_env":
+            own = {"COORD_NAME": name, "COORD_BIND": addresses[name], "COORD_DATA_DIR": workdir / name}
+            program = host.start("-c", APPLICATION, forked=True, **own, **variables)
+            assert program.read() == "started"
+            stops[name] = lambda: program.wait(None) and program.exit_code
+        else:
+            flags = "--name", name, "--bind", addresses[name], "--peers", peers, "-d", str(workdir / name)
+            stops[name] = start_node(*flags, COORD_OPTIONS=STEADY, **variables).end
 
     def write_through_each_member():
-        for name in nodes:
+        for name in stops:
             output("put", "k", name, "-d", str(workdir / name), "--timeout", str(MAX_WAIT))
 
     def read(address, variables):
         return run("get", "k", "--endpoints", address, "--timeout", str(MAX_WAIT), **variables)
 
     def secret(file):
-        return {"COORD_SECRET": (workdir / file).read_text().split()[-1]}
+        path = workdir / file
+        return {variable: str(path) if variable == "COORD_KEY" else path.read_text().split()[-1]}
 
     output("keygen", str(workdir / "old.key"))
     before = secret("old.key")
@@ -57,7 +76,7 @@ def test_a_group_stays_available_during_a_rotation(workdir, start_node):
     for file in ("old.key", "new.key"):
         after = secret(file) | {"COORD_ALLOWED": str(workdir / "allowed")}
         for name in NAMES:
-            assert nodes.pop(name).end() == 0
+            assert stops.pop(name)() == 0
             write_through_each_member()
             start(name, after)
             write_through_each_member()

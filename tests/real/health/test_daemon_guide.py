@@ -15,7 +15,7 @@ from real.health.hosts import get
 from support.command_line import parsed, run
 from support.harness import SECRET
 from support.node_group import STEADY
-from support.pages import blocks, read
+from support.pages import blocks, inline, read
 from support.ports import free_port
 from support.slow import slow
 from support.waiting import LONG_WAIT, MAX_WAIT, until
@@ -29,6 +29,7 @@ VARIABLES, TRANSFER = blocks(PAGE, "sh")
     for block in blocks(read("fixed-machines"), "sh")
     if "coord member add" in block
 )
+WITNESS = inline("daemon", "ExecStart=").removeprefix("ExecStart=/opt/alerts/.venv/bin/").split()
 HAPROXY = shutil.which("haproxy", path=f"{os.environ['PATH']}{os.pathsep}/usr/sbin")
 IPS = {"web-1": "10.0.0.1", "web-2": "10.0.0.2", "witness": "10.0.0.3"}
 
@@ -52,7 +53,7 @@ class GuideHosts:
 
     def start_service(self, name, environment_file=VARIABLES):
         settings = self.localized(f"{unit_value('Environment')} {environment_file}", name)
-        arguments = ("-m", "coord", "node") if name == "witness" else ("-c", PROGRAM)
+        arguments = ("-m", *WITNESS) if name == "witness" else ("-c", PROGRAM)
         return self.hosts[name].start(*arguments, forked=True, **dict(one.split("=", 1) for one in settings.split()))
 
     def has_worked(self, name):

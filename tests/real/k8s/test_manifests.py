@@ -12,6 +12,7 @@ pytest.importorskip("yaml")
 from coord._process import stop_limits
 from real.k8s import guide, isolation
 from real.k8s.guide import BUDGET, CONTAINER, DEPLOYMENT, EXAMPLE, HEADLESS, POD, REPORT_SECONDS, WEB, variables_of
+from support.pages import inline
 
 
 def test_the_manifests_match_the_application_and_the_harness() -> None:
@@ -39,6 +40,16 @@ def test_the_manifests_of_the_statefulset_are_consistent() -> None:
     labels = pods["spec"]["template"]["metadata"]["labels"]
     assert labels == service["spec"]["selector"] == guide.STATEFUL_BUDGET["spec"]["selector"]["matchLabels"]
     assert pods["spec"]["podManagementPolicy"] == "Parallel"
+
+
+def test_the_kubectl_commands_name_the_objects_of_the_manifests() -> None:
+    for page, container in ("kubernetes", CONTAINER), ("fixed-machines", guide.STATEFUL_CONTAINER):
+        ((name, key),) = re.findall(r"generic (\S+) --from-literal=(\w+)=", inline(page, "kubectl create secret"))
+        assert {"name": "COORD_SECRET", "valueFrom": {"secretKeyRef": {"name": name, "key": key}}} in container["env"]
+    assert (EXAMPLE / inline("kubernetes", "kubectl apply").split()[-1]).is_file()
+    assert inline("kubernetes", "kubectl rollout").endswith(f" deployment/{DEPLOYMENT['metadata']['name']}")
+    assert inline("kubernetes", "kubectl exec").split()[2] == f"service/{HEADLESS['metadata']['name']}"
+    assert inline("kubernetes", "coord-group") in HEADLESS["spec"]["selector"]
 
 
 def test_nothing_kills_a_worker_before_it_has_left_the_group() -> None:

@@ -13,7 +13,9 @@ from coord.cli.main import main
 from coord.metrics.alerts import render
 from real.metrics.dashboard_queries import QUERIES, interpolate
 from real.metrics.prometheus import PROGRAM, Prometheus
-from support.ports import free_addresses
+from support.command_line import output
+from support.pages import inline
+from support.ports import free_addresses, free_port
 from support.waiting import until
 
 pytestmark = pytest.mark.skipif(PROGRAM is None, reason="needs Debian's package prometheus")
@@ -31,10 +33,10 @@ def serve(registry, stack):
 
 def printed_job(target):
     """Return the job of `coord monitoring scrape-config`, with every conflicting label on its target."""
-    with redirect_stdout(io.StringIO()) as output:
+    with redirect_stdout(io.StringIO()) as printed:
         assert main(["monitoring", "scrape-config", target]) == 0
     labels = dict.fromkeys(LABELS, "theirs") | {"namespace": "printed"}
-    return output.getvalue().replace("10s", "1s") + f"        labels: {labels}\n"
+    return printed.getvalue().replace("10s", "1s") + f"        labels: {labels}\n"
 
 
 def plain_job(target, namespace, **labels):
@@ -105,3 +107,17 @@ def test_the_dashboard_shows_the_problems_of_a_namespace(prometheus, title, name
         return {series["metric"].get("kind", ""): series["value"][1] for series in prometheus.query(query)}
 
     until(lambda: shown() == expected, f"the panel shows {expected}", interval=0.2)
+
+
+@pytest.mark.slow
+def test_the_guides_command_scrapes_an_application(harness, monkeypatch):
+    target = f"127.0.0.1:{free_port()}"
+    variable, _, value = inline("prometheus", "COORD_METRICS=").partition("=")
+    monkeypatch.setenv(variable, value.replace("0.0.0.0:9464", target))
+    jobs = output(*inline("prometheus", "coord monitoring scrape-config").replace("HOST:PORT", target).split()[1:])
+    with (
+        coord.from_env(data_dir=harness.directory / "shared", registry=CollectorRegistry()) as here,
+        here.lock("stock"),
+        Prometheus(harness.directory, [], render(), scrape_configs=jobs) as prometheus,
+    ):
+        until(lambda: prometheus.query('coord_named_lock_holders{name="stock"} == 1'), "a scrape", interval=0.2)

@@ -16,6 +16,7 @@ from coord.cli.main import main
 from real.postgres.doctor import findings
 from support.command_line import Process, environment, error_line, output, parsed, run, run_forked
 from support.databases import program
+from support.pages import inline, run_shell
 from support.pgbouncer import PGBOUNCER, PGBOUNCER_MISSING, PgBouncer
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until
@@ -172,6 +173,20 @@ def test_the_printed_schema_is_enough_for_a_role_that_cannot_create(postgres, em
     assert run("put", "k", "v", *at).returncode == 0
     assert output("get", "k", *at) == "v\n"
     assert "--role must have" in error_line(2, "schema", "--role", "")
+
+
+def test_the_guides_pipeline_installs_the_schema_under_a_running_worker(postgres, empty_database, connect, tmp_path):
+    postgres.ask("CREATE USER shop")
+    server = f"127.0.0.1:{postgres.port}/{empty_database}"
+    pipeline = inline("postgresql", "coord schema --role").replace("ROLE", "shop").replace("psql", str(program("psql")))
+    # psql prints its notices to stderr.
+    script = f"ADMIN_URL=postgresql://root@{server}\n{pipeline} 2>&1"
+    run_shell(script, tmp_path)
+    here = connect(f"postgresql://shop@{server}")
+    with here.lock("held", timeout=MAX_WAIT) as hold:
+        run_shell(script, tmp_path)
+        assert here.config.put("k", 1, timeout=MAX_WAIT)
+        hold.check()
 
 
 def test_schema_does_not_need_the_driver():

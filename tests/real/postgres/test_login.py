@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import secrets
+import shlex
 import shutil
 import socket
 import threading
@@ -28,6 +29,7 @@ from coord._platform import logs
 from coord._process.coordinators import start_threads
 from support import databases
 from support.certificates import certificate
+from support.pages import inline
 from support.pgbouncer import PGBOUNCER, PGBOUNCER_MISSING, PgBouncer
 from support.ports import free_port
 from support.standby import Standby
@@ -301,16 +303,23 @@ def test_a_retried_start_logs_only_causes_that_the_backend_has_not_logged(accoun
     assert "no answer within" not in caplog.text
 
 
-def test_a_rotated_password_is_read_from_the_passfile(account, connect, caplog, tmp_path):
+def test_a_rotated_password_is_read_from_the_passfile(account, caplog, tmp_path, monkeypatch, request):
     def store(password):
         escaped = password.replace("\\", "\\\\").replace(":", "\\:")
         new = tmp_path / "new"
         new.touch(0o600)
-        new.write_text(f"*:*:*:*:{escaped}\n")
+        new.write_text(inline("postgresql", "*:").replace("PASSWORD", escaped) + "\n")
         new.replace(tmp_path / "pgpass")
 
     store(PASSWORD)
-    here = connect(f"postgres://{account.name}@{account.url.partition('@')[2]}?passfile={tmp_path}/pgpass")
+    variable, _, url = shlex.split(inline("postgresql", "export "))[1].partition("=")
+    url = url.replace("app@db.example.com/shop", f"{account.name}@{account.url.partition('@')[2]}")
+    assert "@127.0.0.1:" in url
+    monkeypatch.setenv(variable, url.replace("/run/app", str(tmp_path)))
+    here = coord.from_env(data_dir=tmp_path / "shared", registry=None)
+    request.addfinalizer(here.stop)
+    here.wait_ready(MAX_WAIT)
+    assert account.connections("ssl") and all(account.connections("ssl"))
     account.admin(f"ALTER ROLE {account.name} CONNECTION LIMIT 0")
     account.connections("pg_terminate_backend(pid)")
     until(lambda: "too many connections" in caplog.text, "the first reason")

@@ -18,6 +18,7 @@ from coord._backends.postgres.direct import Database
 from real.postgres.doctor import findings
 from support.command_line import output
 from support.databases import Postgres, program
+from support.pages import inline
 from support.releases import RELEASE_0_4, unpack
 from support.waiting import MAX_WAIT, until
 
@@ -142,7 +143,7 @@ def test_a_publication_of_all_tables_is_refused_until_the_subscribers_are_ready(
         "two",
     )
     postgres.ask(output("schema"), "two")
-    postgres.ask(output("schema", "--subscribers-ready", "--role", "app"), name)
+    postgres.ask(output(*inline("postgresql", "coord schema --subscribers").replace("ROLE", "app").split()[1:]), name)
     assert connect().config.put("k", 1, timeout=MAX_WAIT)
     postgres.ask("INSERT INTO orders VALUES (1)", name)
     until(lambda: postgres.ask("SELECT id FROM orders", "two"), "the order is replicated")
@@ -152,6 +153,6 @@ def test_a_publication_of_all_tables_is_refused_until_the_subscribers_are_ready(
 def test_a_publication_of_other_tables_is_accepted_and_a_backup_role_can_dump(postgres, name, url, connect):
     postgres.ask("CREATE TABLE orders (); CREATE PUBLICATION shop FOR TABLE orders; CREATE USER backup", name)
     connect()
-    postgres.ask("GRANT USAGE ON SCHEMA coord TO backup; GRANT SELECT ON ALL TABLES IN SCHEMA coord TO backup", name)
+    postgres.ask(inline("postgresql", "GRANT"), name)
     command = [program("pg_dump"), "--schema=coord", url.replace("app@", "backup@")]
     assert b"COPY coord.log" in subprocess.check_output(command, timeout=MAX_WAIT)

@@ -5,8 +5,10 @@ Differences from the page: paths are temporary, servers listen on Unix sockets o
 
 from __future__ import annotations
 
+import json
 import re
 import shlex
+import shutil
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -23,7 +25,8 @@ from real.repository.deployment_commands import (
     UVICORN,
     WORKER,
 )
-from support.pages import ROOT, blocks, read, run_shell
+from support.harness import Harness
+from support.pages import ROOT, blocks, inline, read, run_shell
 from support.ports import free_port
 from support.server import Server
 from support.waiting import MAX_WAIT, until
@@ -150,6 +153,42 @@ def test_the_main_process_of_celery_runs_the_job(workdir: Path) -> None:
     with Server(workdir, "celery", "-A", "tasks", "--broker", "memory://", "worker", "--concurrency", "1") as server:
         assert job_pid(server) == server.process.pid
         wait_for_key(workdir / "shared", "reports/last")
+
+
+def test_one_variable_moves_the_service_to_postgresql(workdir: Path, harness: Harness) -> None:
+    pytest.importorskip("flask")
+    pytest.importorskip("psycopg")
+    (host,) = harness.deploy("postgresql")
+    assignment, *command = inline("postgresql", "COORD_ENDPOINTS=").split()
+    assignment = replace(assignment, {"$DATABASE_URL": host.variables["COORD_ENDPOINTS"]})
+    (workdir / "wsgi.py").write_text(f"{FLASK}\napplication = app\n")
+    with start_gunicorn(workdir, *command, **variables_of(assignment)) as server:
+        # Until the worker has created the group, the command prints a warning.
+        listing = f"{assignment} coord ls 2>&1 || true"
+        until(lambda: "reports/last" in run_shell(listing, workdir), "the command sees the job's key")
+        assert harness.store.ask("SELECT to_regnamespace('coord')::text", "one") == ["coord"]
+        assert not (workdir / "shared").exists()
+        check_clean_exit(server)
+
+
+def test_the_data_of_the_image_outlives_its_container(workdir: Path) -> None:
+    """Runs the Dockerfile's command with its variables, twice, in new directories that share only the volume."""
+    pytest.importorskip("flask")
+    (dockerfile,) = blocks(read("containers"), "dockerfile")
+    instructions = dict(re.findall(r"^(ENV|CMD) (.+)", dockerfile, re.MULTILINE))
+    (volume,) = re.findall(r"install -d -o app (\S+)", dockerfile)
+    assert f"volume at `{volume}`" in read("containers")
+    variables = variables_of(replace(instructions["ENV"], {f"={volume}/": f"={workdir}/"}))
+    command = server_command(replace(shlex.join(json.loads(instructions["CMD"])), {" --bind 0.0.0.0:8000": ""}))
+    route = '@app.get("/")\ndef count():\n    return str(here.config.update("n", lambda n: n + 1, default=0))\n'
+    container = workdir / "app"
+    for count in 1, 2:
+        container.mkdir()
+        (container / "app.py").write_text(FLASK + route)
+        with start_gunicorn(container, *command, "--chdir", str(container), **variables) as server:
+            assert server.get() == count
+            check_clean_exit(server)
+        shutil.rmtree(container)
 
 
 def test_the_first_container_starts_a_group(workdir: Path) -> None:

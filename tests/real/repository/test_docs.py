@@ -552,6 +552,42 @@ def test_documented_commands_parse(page: str, parser: argparse.ArgumentParser) -
                 parser.parse_args(words)
 
 
+def without_requirements(parser: argparse.ArgumentParser) -> argparse.ArgumentParser:
+    """Make every argument optional, because a sentence may name only a command or one of its flags."""
+    for group in parser._mutually_exclusive_groups:
+        group.required = False
+    for action in parser._actions:
+        action.required = False
+        if isinstance(action, argparse._SubParsersAction):
+            for command in action.choices.values():
+                without_requirements(command)
+    return parser
+
+
+def test_inline_and_wrapped_commands_parse(capsys: pytest.CaptureFixture[str]) -> None:
+    """Covers the commands in sentences, and those that follow `sudo`, `kubectl exec` or `manage.py`."""
+    parser = without_requirements(build_parser())
+    commands = {}
+    for page, path in PAGES.items():
+        if path.parent.name in ("guides", "operations"):
+            text = read(page)
+            prose = re.sub(r"(?s)```.*?```", "", text)
+            lines = "".join(re.findall(r"(?s)```sh\n(.*?)```", text)).replace("\\\n", " ").splitlines()
+            for code in re.findall(r"`([^`]+)`", prose) + lines:
+                for command in re.findall(r"(?:^ *|/bin/|-- |manage\.py |\$\()coord ([^|&>)#]+)", code):
+                    commands[command] = page
+    assert len(commands) > 80
+    rejected = []
+    for command, page in commands.items():
+        try:
+            parser.parse_args(shlex.split(command))
+        except SystemExit:
+            error = capsys.readouterr().err.splitlines()[-1]
+            if not error.endswith(f"{command.split()[-1]}: expected one argument"):  # a sentence may omit the value
+                rejected.append(f"{page}: coord {command}: {error}")
+    assert rejected == []
+
+
 def test_the_documented_config_file_is_valid(workdir: Path) -> None:
     pytest.importorskip("tomllib", reason="platform: tomllib came with Python 3.11")
     (text,) = blocks(read("cli"), "toml")

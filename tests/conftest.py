@@ -18,7 +18,7 @@ from hypothesis import HealthCheck, settings
 
 from coord._platform import logs
 from coord.transports.zeromq import ZeroMQTransport
-from support import depth, durations, leaks, logged_errors, parallelism, skips, windows
+from support import depth, durations, leaks, logged_errors, parallelism, server_starts, skips, windows
 from support.checkout import TESTS
 from support.sample_sizes import EXAMPLES, USUAL_EXAMPLES, examples
 from support.waiting import MAX_WAIT
@@ -68,6 +68,7 @@ if sys.platform == "darwin":
 
 def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(logged_errors)
+    config.pluginmanager.register(server_starts)
     config.pluginmanager.register(skips)
     config.pluginmanager.register(windows)
     leaks.register(config)

@@ -61,7 +61,7 @@ class Server:
         #: The errors of requests that were sent but got no response. The application may still have handled them.
         self.lost: list[Exception] = []
         arguments = ["-m", *(part.replace("{socket}", str(self.socket)) for part in command)]
-        variables = environment(DATA=str(self.data), **(variables or {}))
+        variables = environment(DATA=str(self.data), **{"XDG_RUNTIME_DIR": str(directory), **(variables or {})})
         self._program = Program(directory, arguments, variables, cwd=cwd or Path.cwd(), log=directory / "log")
         self._program.close_input()
         self.process = self._program.process

@@ -21,17 +21,8 @@ pytest.importorskip("celery")
 
 def test_a_pool_works_and_one_beat_sends(directory: Path) -> None:
     scheduler = "coord.contrib.celery.LeaderScheduler"
-    beat = ["celery", "-A", "real.contrib.tasks", "beat", "-S", scheduler, "--loglevel", "info", "--pidfile", ""]
-    worker = [
-        "celery",
-        "-A",
-        "real.contrib.tasks",
-        "worker",
-        "--concurrency",
-        "2",
-        "--without-gossip",
-        "--without-mingle",
-    ]
+    beat = ["celery", "-A", "real.contrib.tasks", "beat", "-S", scheduler, "--loglevel", "info"]
+    worker = ["celery", "-A", "real.contrib.tasks", "worker", "--concurrency", "2", "--without-mingle"]
     with coord.open(data_dir=directory / "data", registry=None) as here, Server(directory, *worker) as pool:
         counts = here.config.items
         places = [directory / f"beat-{number}" for number in range(3)]

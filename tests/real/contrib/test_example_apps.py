@@ -11,6 +11,7 @@ import pytest
 
 from support.checkout import ROOT
 from support.server import Server, run
+from support.server_options import UVICORN_OPTIONS
 from support.waiting import until
 
 pytestmark = pytest.mark.newest
@@ -78,7 +79,7 @@ def check_each_due_time_runs_once(server, data, migrated):
 
 def test_fastapi_under_uvicorn(fastapi_app):
     command = ["uvicorn", "main:app", "--app-dir", str(fastapi_app), "--uds", "{socket}", "--workers", "3"]
-    with Server(fastapi_app, *command) as server:
+    with Server(fastapi_app, *command, *UVICORN_OPTIONS) as server:
         check_each_due_time_runs_once(server, fastapi_app / "data", "migrated the schema")
 
 
@@ -86,9 +87,7 @@ def test_fastapi_under_uvicorn(fastapi_app):
 def test_django_under_gunicorn(django_app, flags):
     command = ["gunicorn", "wsgi", "--chdir", str(django_app)]
     command += ["--bind", "unix:{socket}", "--workers", "3", *flags]
-    # gunicorn creates its control socket in one of these directories.
-    variables = dict.fromkeys(["HOME", "XDG_RUNTIME_DIR"], str(django_app))
-    with Server(django_app, *command, variables=variables) as server:
+    with Server(django_app, *command) as server:
         until(lambda: runs(server), "the job runs")
         assert "sessions/clear" in run("manage.py", "coord", "job", "ls", directory=django_app)
         check_each_due_time_runs_once(server, django_app / "coord-data", "Applying sessions.0001_initial")

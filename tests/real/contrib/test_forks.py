@@ -41,7 +41,7 @@ def by_celery(directory: Path) -> tuple[Server, Ask]:
     """Each process of the pool runs one task, and is replaced."""
     from real.contrib.broker import app_at
 
-    options = ["--concurrency", "2", "--max-tasks-per-child", "1", "--without-gossip", "--without-mingle"]
+    options = ["--concurrency", "2", "--max-tasks-per-child", "1", "--without-mingle"]
     server = Server(directory, "celery", "-A", "real.contrib.forked_tasks", "worker", *options)
 
     def ask() -> list[Found]:

@@ -10,8 +10,9 @@ import pytest
 
 import coord
 from support.server import Server
+from support.server_options import PRELOAD
 from support.slow import slow
-from support.waiting import MAX_WAIT, until
+from support.waiting import until
 
 pytestmark = pytest.mark.newest
 
@@ -32,9 +33,8 @@ def _exists(pid: int) -> bool:
 )
 def test_workers_share_one_member(directory: Path, preload: bool, kind: str) -> None:
     options = ["--workers", "3", "--worker-class", kind, "--threads", "1" if kind == "sync" else "4"]
-    # gunicorn kills the workers at this timeout, and a killed worker does not release its lock.
-    more = ["--graceful-timeout", f"{MAX_WAIT:.0f}", *["--preload"] * preload]
-    with Server(directory, "gunicorn", "real.contrib.wsgi", "--bind", "unix:{socket}", *options, *more) as server:
+    options += PRELOAD.split() * preload
+    with Server(directory, "gunicorn", "real.contrib.wsgi", "--bind", "unix:{socket}", *options) as server:
         seen, asked = server.ask_all(3)
         # All workers are replaced.
         server.process.send_signal(signal.SIGHUP)

@@ -71,9 +71,8 @@ def test_a_preloaded_gevent_worker_runs_its_jobs(directory, configuration):
     pytest.importorskip("gevent")
     (directory / "application.py").write_text(APPLICATION)
     (directory / "gunicorn.conf.py").write_text(configuration)
-    command = "gunicorn --preload -kgevent -bunix:{socket} application:web"
-    variables = {"HOME": str(directory), "XDG_RUNTIME_DIR": str(directory)}
-    with Server(directory, *command.split(), variables=variables, cwd=directory) as server:
+    command = "gunicorn --preload -k gevent --bind unix:{socket} application:web"
+    with Server(directory, *command.split(), cwd=directory) as server:
         until((directory / "ran").exists, "a run")
         assert server.stop() == 0
     assert "Traceback" not in server.log()

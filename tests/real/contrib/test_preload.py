@@ -46,7 +46,7 @@ def test_celery(directory: Path) -> None:
     pytest.importorskip("celery")
     from real.contrib.broker import app_at
 
-    options = ["--concurrency", "1", "--without-gossip", "--without-mingle"]
+    options = ["--concurrency", "1", "--without-mingle"]
     with Server(directory, "celery", "-A", "real.contrib.flags_tasks", "worker", *options) as server:
         set_flag_once_joined(server)
         app_at(directory).send_task("report")

@@ -8,6 +8,7 @@ import pytest
 
 import coord
 from support.server import Server
+from support.server_options import UVICORN
 
 pytestmark = pytest.mark.newest
 
@@ -15,7 +16,7 @@ pytest.importorskip("uvicorn")
 
 
 def test_workers_share_one_member(directory: Path) -> None:
-    with Server(directory, "uvicorn", "real.contrib.asgi:application", "--uds", "{socket}", "--workers", "3") as server:
+    with Server(directory, *UVICORN.split(), "real.contrib.asgi:application", "--workers", "3") as server:
         _, requests = server.ask_all(3)
         server.stop()
         assert "Traceback" not in server.log()

@@ -22,6 +22,7 @@ from real.dashboard.viewer import Viewer, over_socket, patient_actions  # noqa: 
 from support.checkout import ROOT
 from support.node_group import STEADY
 from support.server import Server, run
+from support.server_options import UVICORN_OPTIONS
 from support.slow import slow_after
 from support.waiting import until
 
@@ -148,7 +149,7 @@ application = get_asgi_application()
 """
 SERVERS = {
     "wsgi": ["gunicorn", "wsgi", "--bind", "unix:{socket}", "--workers", "2", "--preload"],
-    "asgi": ["uvicorn", "asgi:application", "--uds", "{socket}"],
+    "asgi": ["uvicorn", "asgi:application", "--uds", "{socket}", *UVICORN_OPTIONS],
 }
 
 
@@ -170,8 +171,7 @@ def test_the_django_example(directory, interface):  # noqa: F811
         else:  # the prefix that earlier releases documented
             urls.write_text(urls.read_text().replace('path("coord",', 'path("coord/",'))
     run("manage.py", "shell", "-c", USERS, directory=directory)
-    variables = dict.fromkeys(["HOME", "XDG_RUNTIME_DIR"], str(directory))
-    with Server(directory, *SERVERS[interface], cwd=directory, variables=variables) as server:
+    with Server(directory, *SERVERS[interface], cwd=directory) as server:
         server.get()
         with over_socket(server.socket) as client:
             viewer, name = Viewer(client, "/coord"), "sessions/clear"

@@ -56,7 +56,6 @@ class Host:
         self.variables = {name: value.format(ip=self._ip, own=own, number=number) for name, value in variables.items()}
         command = [part.replace("0.0.0.0:8000", f"{self._ip}:{self._port}") for part in CONTAINER["command"]]
         process = {
-            **dict.fromkeys(["HOME", "XDG_RUNTIME_DIR"], str(own)),  # for gunicorn's control socket
             "PYTHONPATH": os.pathsep.join([str(EXAMPLE), environment()["PYTHONPATH"]]),
             "GUNICORN_CMD_ARGS": f"--chdir={directory} --config={own / 'config.py'}",
             "COORD_OPTIONS": OPTIONS,

@@ -17,6 +17,7 @@ from support.exposition import WRITES, Page, above, await_values
 from support.member_processes import MemberGone
 from support.ports import free_port
 from support.server import Server, run
+from support.server_options import UVICORN_OPTIONS
 from support.waiting import MAX_WAIT, until
 
 
@@ -44,7 +45,7 @@ def test_the_port_and_every_registry_show_all_workers():
 @pytest.mark.slow
 @pytest.mark.skipif(find_spec("uvicorn") is None, reason="uvicorn is not installed")
 def test_every_uvicorn_worker_serves_the_metrics_of_all_workers():
-    command = ("uvicorn", "real.metrics.asgi:application", "--uds", "{socket}", "--workers", "4")
+    command = ("uvicorn", "real.metrics.asgi:application", "--uds", "{socket}", "--workers", "4", *UVICORN_OPTIONS)
     with tempfile.TemporaryDirectory(prefix="coord") as directory, Server(Path(directory), *command) as server:
         workers, requests = server.ask_all(4)
         expected = {"coord_named_lock_hold_seconds_count{name=one at a time}": requests}
@@ -66,7 +67,7 @@ def test_every_uvicorn_worker_serves_the_metrics_of_all_workers():
 @pytest.mark.skipif(find_spec("celery") is None, reason="celery is not installed")
 def test_celery_workers_that_exit_after_each_task_lose_no_counts():
     command = ("celery", "-A", "real.metrics.celery_app", "worker", "--concurrency=2", "--max-tasks-per-child=1")
-    with new_host(name=None) as host, Server(host.directory, *command, "--without-gossip", "--without-mingle"):
+    with new_host(name=None) as host, Server(host.directory, *command, "--without-mingle"):
         (observer,) = host.start()
         run("-m", "real.metrics.celery_app", DATA=str(host.data))
         await_values(observer.scrape, work_done(4))

@@ -187,7 +187,7 @@ def test_flask_with_the_dashboard(project: Path) -> None:
     pytest.importorskip("flask")
     (project / "app.py").write_text(JOBS + FLASK)
     port = free_port()
-    options = ["--port", str(port), "--exclude-patterns=*[!p].py"]  # under Wine, polling every module takes minutes
+    options = ["--port", str(port), "--exclude-patterns=*[!p].py"]
     with Console(project, "-m", "flask", "run", "--debug", *options) as server:
         server.expect(RAN)
         assert "<html" in get(port, "/coord/")

@@ -33,13 +33,13 @@ def test_the_program_that_runs_on_every_deployment(url, group, tmp_path):
 @pytest.fixture
 def serve(url, group, tmp_path):
     shutil.copy(PROGRAMS / "counting_application.py", tmp_path / "application.py")
-    variables = {"COORD_ENDPOINTS": url, "COORD_GROUP": group, "HOME": str(tmp_path), "XDG_RUNTIME_DIR": str(tmp_path)}
+    variables = {"COORD_ENDPOINTS": url, "COORD_GROUP": group}
     return lambda *command: Server(tmp_path, *command, variables={**variables, "FRAMEWORK": command[0]}, cwd=tmp_path)
 
 
 @pytest.mark.parametrize("kind", [pytest.param("sync", marks=pytest.mark.slow), "gevent"])
 def test_a_preloading_gunicorn(serve, kind):
-    with serve("gunicorn", "--preload", "-w2", f"-k{kind}", "-bunix:{socket}", "application:web") as server:
+    with serve("gunicorn", "--preload", "--workers=2", "-k", kind, "--bind=unix:{socket}", "application:web") as server:
         server.ask_all(2)
         assert server.stop() == 0
     assert "Traceback" not in server.log() and "cannot use PostgreSQL" not in server.log()
@@ -48,7 +48,7 @@ def test_a_preloading_gunicorn(serve, kind):
 @pytest.mark.slow
 def test_celery_prefork(serve, connect):
     here = connect(timeout=MAX_WAIT)
-    with serve("celery", "-A", "application:tasks", "worker", "-c2", "--pool=prefork") as server:
+    with serve("celery", "-A", "application:tasks", "worker", "--concurrency=2") as server:
         until(lambda: sum(key.startswith("children/") for key in here.config) >= 2, "both children", LONG_WAIT)
         assert server.stop() == 0
     assert "Traceback" not in server.log() and "cannot use PostgreSQL" not in server.log()

@@ -11,6 +11,7 @@ import pytest
 from real.transactions.async_drivers import url
 from support.checkout import ROOT
 from support.server import Server
+from support.server_options import UVICORN_OPTIONS
 from support.waiting import until
 
 
@@ -27,7 +28,7 @@ def test_another_worker_finishes_the_commit_of_a_killed_one(postgres, directory)
     postgres.ask("CREATE TABLE orders (id integer PRIMARY KEY); GRANT ALL ON orders TO app", "one")
     command = ["uvicorn", "real.transactions.dying_app:app", "--app-dir", str(directory), "--uds", "{socket}"]
     variables = {"DATABASE_URL": url("asyncpg", postgres.port)}
-    with Server(directory, *command, "--workers", "2", variables=variables) as server:
+    with Server(directory, *command, *UVICORN_OPTIONS, "--workers", "2", variables=variables) as server:
         until(lambda: server.log().count("startup complete") == 2, "both workers")
         assert server.get("/place/1") == {"placed": 1}
         assert server.get("/place/2") == "died"

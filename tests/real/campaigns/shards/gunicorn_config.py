@@ -15,10 +15,9 @@ _die_with(_settings["parent"])
 
 wsgi_app = "real.campaigns.shards.wsgi:application"
 bind = f"unix:{_settings['name']}.sock"
-control_socket_disable = True
+control_socket = f"{_settings['name']}.ctl"
 workers = _settings["workers"]
 preload_app = _settings["open"].get("on_fork") == "attach"
-timeout = 0
 
 
 def post_fork(server, worker):

@@ -122,8 +122,7 @@ def during_a_run(server, action):
 
 def prepare(name, rule, directory, stack, request):
     """Start the servers that the setup `name` needs, and return the application's environment variables."""
-    # gunicorn creates its control socket in one of these directories.
-    variables = dict.fromkeys(["HOME", "XDG_RUNTIME_DIR"], str(directory)) | {"RULE": rule}
+    variables = {"RULE": rule}
     for file in ("inspecting", "edited.py", "events"):
         (directory / file).touch()
     if "celery" in name or name == "rq":

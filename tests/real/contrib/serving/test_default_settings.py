@@ -2,9 +2,9 @@
 
 Other tests change these settings:
 
-- gunicorn: `--graceful-timeout`, and a hook that calls `gc.freeze`.
+- gunicorn: a hook that calls `gc.freeze`.
 - uWSGI: the options of the manual, which include the effect of SIGTERM.
-- Celery, RQ and Dramatiq: gossip, mingle, prefetching, recycling, polling intervals and middleware.
+- Celery, RQ and Dramatiq: mingle, prefetching, recycling, polling intervals and middleware.
 """
 
 import signal

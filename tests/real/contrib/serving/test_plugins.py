@@ -23,6 +23,7 @@ from coord.contrib import asgi, wsgi
 from real.contrib.serving.declarations import declare
 from support.ports import free_port
 from support.server import Server
+from support.server_options import UWSGI, checked
 from support.slow import slow
 from support.waiting import MAX_WAIT, until
 
@@ -322,7 +323,7 @@ def test_a_preloading_gunicorn_master_leaves_the_timer_to_its_workers(directory,
         assert "timers: 0\n" in server.log()
 
 
-UWSGI = """
+UWSGI_APPLICATION = """
 import os, signal, sys
 import uwsgi
 import coord, coord.contrib.wsgi
@@ -349,10 +350,9 @@ application = print
 
 def test_a_uwsgi_master_without_fork_hooks_keeps_no_thread(directory, monkeypatch):
     pytest.importorskip("pyuwsgi")
-    (directory / "shop.py").write_text(UWSGI)
+    (directory / "shop.py").write_text(UWSGI_APPLICATION)
     monkeypatch.chdir(directory)
-    options = "--master", "--enable-threads", "--http-socket", "{socket}", "--module", "shop"
-    with Server(directory, "real.contrib.run_uwsgi", *options) as server:
+    with Server(directory, *checked(f"{UWSGI} --processes 1 --module shop")) as server:
         until(lambda: "worker 1 reads True" in server.log() or "Traceback" in server.log())
         log = server.log()
     assert log.count("threads: 1\n") == 2, log

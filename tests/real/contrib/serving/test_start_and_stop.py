@@ -85,12 +85,11 @@ ROWS = {
 def test_the_work_runs_between_startup_and_shutdown(directory, name):
     row = ROWS[name]
     command = checked(row.command.replace("{port}", str(free_port())))
-    home = dict.fromkeys(["HOME", "XDG_RUNTIME_DIR"], str(directory))  # for gunicorn's control socket
 
     def steps():
         return " ".join(step for _, step in events(server, "step"))
 
-    with Server(directory, *command, variables=home) as server:
+    with Server(directory, *command) as server:
         if row.needs_request:
             assert server.get() == 0
         until(lambda: ("elected" in steps() and row.warning in server.log()) or server.process.poll() is not None)

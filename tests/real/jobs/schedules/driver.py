@@ -18,14 +18,15 @@ from coord._consensus.security.keys import generate
 from coord._features.jobs.once import records
 from support.harness import Harness
 from support.ports import free_port
+from support.server_options import UVICORN_OPTIONS
 from support.waiting import MAX_WAIT, until
 
 _WSGI = "real.jobs.schedules.wsgi:application"
 _ASGI = "real.jobs.schedules.asgi:application"
-_GUNICORN = "gunicorn", "--bind=unix:http", "--timeout=0"
+_GUNICORN = "gunicorn", "--bind=unix:http"
 #: The command of each kind of server. The other kinds, "processes" and "etcd", start each worker as a separate program.
 _SERVERS = {
-    "uvicorn": ("uvicorn", _ASGI, "--uds=http"),
+    "uvicorn": ("uvicorn", _ASGI, "--uds=http", *UVICORN_OPTIONS),
     "gunicorn": (*_GUNICORN, _WSGI),
     "gunicorn-preload": (*_GUNICORN, _WSGI, "--preload"),
     "gunicorn-asgi": (*_GUNICORN, _ASGI, "-k", "uvicorn.workers.UvicornWorker"),
@@ -113,7 +114,6 @@ class ScheduleDriver:
                 "release": self.releases.get(number),
                 "SCHEDULING": json.dumps({**self._settings, "member": member}),
                 "DATA": host.data_dir,
-                "XDG_RUNTIME_DIR": host.directory,  # gunicorn's control socket
             }
             # Not forked, because a worker kills its process group when the driver ends.
             if self.kind in _SERVERS:

@@ -17,7 +17,7 @@ from contextlib import suppress
 from functools import partial, update_wrapper
 from inspect import BoundArguments, Parameter, Signature, isawaitable, signature, unwrap
 from types import MethodType
-from typing import Any
+from typing import Any, NoReturn
 
 from coord._features.response_models import ShownSignature
 from coord._features.usage import misuse
@@ -68,6 +68,7 @@ class Decorated:
         #: The function's name, for messages.
         self.label = name_of(self._fn)
         self.is_async = is_async(self._fn)
+        self._is_dummy = _is_django_dummy(self._fn)
         declared = signature_of(self._fn)
         (misuse.record_registered if decorator == "schedule" else misuse.record_guarded)(self._fn)
         self._wraps_generator = misuse.wraps_generator(self._fn)
@@ -84,7 +85,8 @@ class Decorated:
         self._signature_is_exact = not any(hasattr(one, "__wrapped__") for one in (self._fn, implementation(self._fn)))
         if not self._signature_is_exact and _takes_other_positions(self._fn, declared):
             self._injected = dict.fromkeys(self._injected)
-        if asynchronous and decorator != "schedule":  # the timer calls a regular function on its own thread
+        # The timer calls a regular function on its own thread.
+        if asynchronous and decorator != "schedule" and not self._is_dummy:
             _warn_of_blocking(self._fn, decorator)
         if callable(name):
             check_sync(name, f"{decorator}(name=...)")
@@ -202,7 +204,8 @@ class Decorated:
         if run is not None or hasattr(wrapper, "run"):
             _accept_any_keywords(wrapper)
         if run is not None:
-            vars(wrapper).update(methods, run=run)
+            # A run that failed only in `invoke` would use up an attempt of the real method, and delay its next one.
+            vars(wrapper).update(methods, run=self._refuse_dummy if self._is_dummy else run)
             if self._method_type is classmethod:
                 return update_wrapper(_ClassMethodJob(wrapper), wrapper)
             if self._method_type is None and self._is_method():
@@ -211,6 +214,8 @@ class Decorated:
 
     def invoke(self, arguments: Sequence[Any], keywords: Mapping[str, Any], values: Mapping[str, Any]) -> Any:
         """Call the function in the same way as `call`, but do not reject any result."""
+        if self._is_dummy:
+            self._refuse_dummy()
         positional, named = list(arguments), dict(keywords)
         for name, position in self._injected.items():
             if position is not None and position < len(positional):
@@ -225,11 +230,30 @@ class Decorated:
             misuse.check_locked_result(result, self.label)
         return result
 
+    def _refuse_dummy(self, /, *arguments: Any, **keywords: Any) -> NoReturn:
+        raise TypeError(
+            f"The job cannot run, because Django's method_decorator has passed {self._decorator} a dummy function "
+            "instead of the method. Apply `once` directly to the method, and `schedule` to a function or a bound "
+            "method."
+        )
+
     def _is_method(self) -> bool:
         """Return whether the function is defined in a class body and has `self` or `cls` as its first parameter."""
         scope = self.label.rpartition(".")[0]
         in_class = bool(scope) and not scope.endswith("<locals>")
         return in_class and next(iter(self._shown.parameters), "") in _INSTANCES
+
+
+def _is_django_dummy(fn: Callable[..., Any]) -> bool:
+    """Return whether `fn` is the empty function on which Django's `method_decorator` tries each decorator.
+
+    Django never calls the result, but copies its attributes, such as `run`, to the method. It decorates the real method
+    again for each call.
+    """
+    try:
+        return getattr(unwrap(implementation(fn)), "__module__", "") == "django.utils.decorators"
+    except ValueError:  # a proxy can have an endless chain of `__wrapped__`
+        return False
 
 
 def _omitted_instance(fn: Callable[..., Any], declared: Signature) -> tuple[object, ...]:
@@ -387,8 +411,6 @@ def _warn_of_blocking(fn: Callable[..., Any], decorator: str) -> None:
     # Moving the call to a thread would break a function that needs the event loop to create its awaitable. A lambda or
     # a wrapper usually returns a coroutine.
     inner = unwrap(implementation(fn), stop=is_async)
-    if getattr(inner, "__module__", "") == "django.utils.decorators":
-        return  # `method_decorator` tries each decorator on a regular function that it never calls
     if not is_async(fn) and not is_async(inner) and getattr(inner, "__name__", "") != "<lambda>":
         warnings.warn(
             f"{name_of(fn)} is not a coroutine function, so the async {decorator} decorator calls it on the event "

@@ -13,6 +13,8 @@ import coord.aio
 from coord._features.usage import misuse
 from coord._platform.warn_once import WarnOnce
 from coord.testing import in_memory
+from support.node_group import STEADY
+from support.waiting import until
 
 pytestmark = pytest.mark.newest
 
@@ -273,6 +275,45 @@ def test_a_whole_django_view(here, name, place):
         method_decorator([locked, exempt] if place == "dispatch" else exempt, name="dispatch")(Order)
     view = Order.as_view() if place == "dispatch" else locked(Order.as_view())
     assert view(Request(), pk=7) is True
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_run_under_method_decorator_fails_and_leaves_the_key_to_the_method(here, is_async):
+    def result(value):
+        return asyncio.run(value) if is_async else value
+
+    async def async_method(self, request):
+        return "sent"
+
+    method_decorator = pytest.importorskip("django.utils.decorators").method_decorator
+    once = (here if is_async else here.sync).once("report", key="k", attempts=1)
+
+    class Report(pytest.importorskip("django.views").View):
+        post = method_decorator(once)(async_method if is_async else lambda self, request: "sent")
+
+    view = Report()
+    with pytest.raises(TypeError, match="method_decorator"):
+        result(view.post.run(Request()))
+    # The other attributes need only the job's name.
+    result(view.post.pause())
+    assert result(view.post(Request())) is None
+    assert result(view.post.resume())
+    assert [result(view.post(Request())) for _ in range(2)] == ["sent", None]
+
+
+def test_a_schedule_under_method_decorator_records_no_success(tmp_path, caplog):
+    method_decorator = pytest.importorskip("django.utils.decorators").method_decorator
+    with coord.open(data_dir=tmp_path, registry=None, options=STEADY) as here:
+
+        class Reports:
+            @method_decorator(here.schedule("report", 1))
+            def send(self):
+                pass
+
+        until(lambda: "method_decorator" in caplog.text or Reports.send.last_success(), "the timer runs the job")
+        with pytest.raises(TypeError, match="method_decorator"):
+            Reports().send.run()
+        assert Reports.send.last_success() is None
 
 
 def test_the_decorators_of_a_flask_view(here):

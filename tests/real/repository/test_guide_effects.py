@@ -1,8 +1,6 @@
-"""Checks the effects that the guides promise for their snippets and commands, where these need a second process.
+"""Checks the effects that the guides promise for their snippets and commands, where these need a second process."""
 
-Every snippet and command is read from its page, and uses `from_env` with the printed data directory. The group's member
-runs in the test's process, so that it outlives the programs.
-"""
+# ruff: noqa: F811
 
 from __future__ import annotations
 
@@ -18,106 +16,28 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-import coord
 from real.health import daemon_programs as daemon
 from real.metrics.series import needs_promtool, promtool
-from real.repository.deployment_commands import SETTINGS
-from support.command_line import output, parsed, run
-from support.node_group import STEADY
+from real.repository.guide_programs import (  # noqa: F401
+    LIFESPAN,
+    OPENING,
+    await_metric,
+    await_waiter,
+    command,
+    console,
+    here,
+    host,
+    inline,
+    snippet,
+    start,
+    start_console,
+    table,
+)
+from support.command_line import output, run
 from support.pages import blocks, read
 from support.ports import free_port
 from support.slow import slow, slow_after
 from support.waiting import LONG_WAIT, MAX_WAIT, until
-
-#: Answers each expression on stdin with its value, or with the name of its exception.
-CONSOLE = """
-import sys, traceback
-print("ready", flush=True)
-for line in sys.stdin:
-    try:
-        print(repr(eval(line)), flush=True)
-    except (Exception, SystemExit) as error:
-        traceback.print_exc()
-        print(type(error).__name__, flush=True)
-"""
-#: The start of the pages whose later snippets continue the first one.
-OPENING = 'import coord\nhere = coord.from_env(data_dir="shared")\nconfig = here.config\n'
-
-
-def snippet(page, text, changes=None):
-    """Return the page's only Python block that contains `text`. Each of the `changes` must apply."""
-    (code,) = (block for block in blocks(read(page)) if text in block)
-    for old, new in (changes or {}).items():
-        assert old in code
-        code = code.replace(old, new)
-    return code
-
-
-def inline(page, start):
-    """Return the page's first line of a shell block, or else its first inline code, that starts with `start`."""
-    text = read(page)
-    found = "".join(blocks(text, "sh")).splitlines() + re.findall(r"(?<!`)`([^`\n]+)`", text)
-    return next(code for code in found if code.startswith(start))
-
-
-def command(page, start, *more):
-    """Run a command of the page, which must succeed, and return its output."""
-    line, _, target = inline(page, start).partition(" > ")
-    done = run(*shlex.split(line)[1:], *more, COORD_DATA_DIR="shared")
-    assert done.returncode == 0, done.stderr
-    if target:
-        Path(target).write_text(done.stdout)
-    return done.stdout
-
-
-def job_state(name):
-    rows = json.loads(command("operating-jobs", "coord job ls", "-o", "json"))
-    return next((row["state"] for row in rows if row["name"] == name), None)
-
-
-def await_waiter():
-    until(lambda: any(lock["waiting"] for lock in parsed("lock", "ls", "-d", "shared")), "a process waits for the lock")
-
-
-def start_console(host, code):
-    """Run the code in a new process, which then evaluates the expressions of `ask`."""
-    code = code.replace("here.stop()\n", "").replace("here.wait()", "here.start()")
-    program = host.start("-c", code + CONSOLE, forked=True)
-    while program.read() != "ready":
-        pass
-    return program
-
-
-def await_metric(host, code, pattern):
-    """Run the code in the process of the member, which has the metrics. Return the pattern's matches in them."""
-    worker = start_console(host, f"import prometheus_client\n{code}")
-    return until(lambda: re.findall(pattern, worker.ask("prometheus_client.generate_latest()")), pattern, interval=0.1)
-
-
-@pytest.fixture
-def host(harness, monkeypatch):
-    host = harness.host("a", PYTHONUNBUFFERED=1)
-    monkeypatch.chdir(host.directory)
-    return host
-
-
-@pytest.fixture
-def here(host):
-    with coord.open(data_dir=host.directory / "shared", options=STEADY, registry=None) as here:
-        here.wait_ready(MAX_WAIT)
-        yield here
-        host.kill()
-
-
-@pytest.fixture
-def start(host, here):
-    return lambda code: host.start("-c", code, forked=True)
-
-
-@pytest.fixture
-def console(host, here):
-    return lambda code: start_console(host, code)
-
 
 # ---------------------------------------------------------------------------------------------------------------------
 # elections.md and daemon.md
@@ -269,6 +189,58 @@ def test_the_async_endpoint_reports_a_busy_lock(here, start):
         assert start(snippet("locks", "async def refund", {"timeout=5": "timeout=0.2"})).wait() == "busy\n"
 
 
+def lock_of_kind(argument):
+    """Return the code for a lock with the argument from the table "Other kinds of lock"."""
+    (cell,) = (cell for cell in table("locks", "| argument | effect |") if cell.startswith(f"`{argument}="))
+    return f"here.lock('report', {cell.strip('`')})"
+
+
+def test_shared_holders_exclude_only_an_exclusive_holder(here, console):
+    readers = [console(f"{OPENING}hold = {lock_of_kind('shared')}.acquire()\n") for _ in range(2)]
+    for reader in readers:
+        assert here.lock("report").acquire(blocking=False) is None
+        reader.ask("hold.release()")
+    with here.lock("report", timeout=MAX_WAIT):
+        assert readers[0].ask(f"{lock_of_kind('shared')}.acquire(blocking=False)") == "None"
+
+
+def test_the_fifth_holder_waits_for_a_permit(start, console):
+    code = f"{OPENING}hold = {lock_of_kind('permits')}.acquire()\n"
+    holders = [console(code) for _ in range(4)]
+    fifth = start(code + "print('holds')")
+    await_waiter()
+    assert fifth.output == ""
+    holders[0].ask("hold.release()")
+    assert fifth.wait() == "holds\n"
+
+
+def test_hung_work_loses_a_lock_with_a_ttl(here, console):
+    lock = lock_of_kind("ttl").replace("=60", "=2, lock_delay=0")
+    holder = console(f"{OPENING}hold = {lock}.acquire()\n")
+    with here.lock("report", timeout=MAX_WAIT):
+        assert holder.ask("hold.check()") == "LockLost"
+
+
+@pytest.mark.slow
+def test_work_that_renews_keeps_a_lock_beyond_its_ttl(here, console):
+    holder = console(f"import time\n{OPENING}hold = {lock_of_kind('ttl').replace('=60', '=20')}.acquire()\n")
+    for _ in range(22):
+        holder.ask(f"time.sleep(1), {inline('locks', 'hold.renew(')}")
+    assert holder.ask("hold.check()") == "None"
+    assert here.lock("report").acquire(blocking=False) is None
+
+
+def test_a_cached_lock_is_reused_until_another_process_needs_it(here, console):
+    worker = console(f"{OPENING}def token():\n    with {lock_of_kind('cached')} as hold:\n        return hold.token\n")
+    # Every grant by the group has a new token.
+    until(lambda: worker.ask("token() == token()") == "True", "an acquire does not involve the group")
+    with here.lock("report", timeout=MAX_WAIT) as hold:
+        worker.send("token()")
+        await_waiter()
+        token = hold.token
+    assert int(worker.read()) > token
+
+
 # ---------------------------------------------------------------------------------------------------------------------
 # config-map.md and changing-settings.md
 
@@ -352,8 +324,23 @@ def test_the_watch_command_prints_the_history_and_then_waits(host, here):
     assert json.loads(watcher.read())["value"] == 3
 
 
+@pytest.mark.slow
+def test_a_watch_that_starts_during_an_outage_opens_later(harness):
+    first, *others = harness.deploy("three_hosts", PYTHONUNBUFFERED=1)
+    watch = inline("config-map", 'config.watch("flags/"')
+    worker = start_console(first, f"{OPENING}fn = lambda event: print(event.key)\n{watch}\n")
+    for other in others:
+        other.start("-c", f"{OPENING}config['flags/a'] = 1\nhere.wait()", forked=True)
+    assert worker.read() == "flags/a"
+
+
 # ---------------------------------------------------------------------------------------------------------------------
 # schedules.md, schedule-sets.md and operating-jobs.md
+
+
+def job_state(name):
+    rows = json.loads(command("operating-jobs", "coord job ls", "-o", "json"))
+    return next((row["state"] for row in rows if row["name"] == name), None)
 
 
 @pytest.mark.slow
@@ -606,22 +593,6 @@ def test_the_leader_serves_the_request_of_another_worker(here, console):
     assert "rescans" not in other.output
 
 
-#: Runs the application's lifespan, as a server does.
-LIFESPAN = """
-import asyncio
-from uvicorn import Config
-from uvicorn.lifespan.on import LifespanOn
-async def serve():
-    server = LifespanOn(Config(app, log_config=None))
-    await server.startup()
-    print("started")
-    while await asyncio.to_thread(input):
-        print(flags)
-    await server.shutdown()
-asyncio.run(serve())
-"""
-
-
 @pytest.mark.slow
 def test_the_lifespan_keeps_a_copy_of_the_flags(here, start):
     pytest.importorskip("fastapi")
@@ -634,193 +605,3 @@ def test_the_lifespan_keeps_a_copy_of_the_flags(here, start):
     until(lambda: server.ask("flags") == "{'flags/b': 2}", "both changes")
     server.send()
     server.wait()
-
-
-# ---------------------------------------------------------------------------------------------------------------------
-# deployment.md, integrations.md and the dashboard. test_deployment_guide.py runs the servers.
-
-MIGRATIONS = {
-    "fastapi": ("async def migrate", LIFESPAN),
-    "flask": ("def create_app", "create_app()\nprint('started')\ninput()"),
-    "django": ('call_command("migrate")', "print('started')\ninput()"),
-}
-
-
-@pytest.mark.parametrize("framework", slow(*MIGRATIONS))
-def test_a_worker_waits_for_the_migration_of_another(host, here, framework):
-    pytest.importorskip(framework)
-    text, ending = MIGRATIONS[framework]
-    Path("shop").mkdir()
-    Path("settings.py").write_text(SETTINGS)
-    with here.lock("migrate"):
-        worker = host.start("-c", snippet("deployment", text) + ending, COORD_DATA_DIR="shared")
-        await_waiter()
-        assert "migrating" not in worker.errors and worker.output == ""
-    until(lambda: "started" in worker.output, "the worker loads")
-    worker.send()
-    worker.wait()
-
-
-#: The start of each command in the table of workers, and the file and the snippet that it names.
-WORKERS = {
-    "coord worker app:app": ("app.py", "Coord(here, app)  # jobs run"),
-    "coord worker main:here": ("main.py", "async def migrate"),
-    "python manage.py coord worker": ("shop/jobs.py", "def clear_sessions"),
-}
-
-
-@pytest.mark.parametrize("line", slow(*WORKERS))
-def test_each_command_for_a_dedicated_worker_runs_the_job(host, here, line):
-    for module in "django", "fastapi", "flask":
-        pytest.importorskip(module)
-    name, text = WORKERS[line]
-    Path("shop").mkdir()
-    Path("settings.py").write_text(SETTINGS)
-    Path("manage.py").write_text("import django.core.management as management\nmanagement.execute_from_command_line()")
-    Path(name).write_text(re.sub(r'"0 2 \* \* \*"|(?<="report", )10', "1", snippet("deployment", text)))
-    variables = {"COORD_DATA_DIR": "shared", "COORD_SERVE": 0, "DJANGO_SETTINGS_MODULE": "settings"}
-    program, *arguments = inline("deployment", line).split()
-    if program == "python":
-        host.run("manage.py", "migrate", **variables)
-    worker = host.start(*(arguments if program == "python" else ["-m", program, *arguments]), **variables)
-    until(lambda: "reports/last" in here.config or "sessions/deleted" in here.config, "the job runs")
-    if program == "python":
-        assert "sessions/clear" in host.run(
-            *inline("deployment", "python manage.py coord job").split()[1:], **variables
-        )
-    assert worker.terminate() == 0
-    assert "migrating" not in worker.errors, "the worker runs no lifespan"
-
-
-BEAT = """
-import os
-from celery import Celery, signals
-app = Celery("app", broker="memory://")
-app.conf.beat_schedule = {"tick": {"task": "tick", "schedule": 0.2}}
-signals.after_task_publish.connect(lambda **details: open(f"sent-{os.getpid()}", "a").close(), weak=False)
-"""
-
-
-@pytest.mark.slow
-def test_one_beat_sends_and_another_takes_over(host, here):
-    def senders():
-        return [each for each in beats if Path(f"sent-{each.pid}").exists()]
-
-    pytest.importorskip("celery")
-    Path("coordination.py").write_text(snippet("integrations", "# coordination.py", {"/var/lib/app/coord": "shared"}))
-    setting = snippet("integrations", "app.conf.coordinator")
-    Path("app.py").write_text(BEAT + setting)
-    beats = [host.start("-m", *setting.partition("# ")[2].split()) for _ in range(2)]
-    until(lambda: all(f"-{each.pid}" in command("elections", "coord election ls") for each in beats), "two candidates")
-    (leader,) = until(senders, "a beat sends the task")
-    assert here.config.keys("celery-beat/app/")
-    leader.terminate()
-    until(lambda: len(senders()) == 2, "the other beat takes over")
-
-
-@pytest.mark.slow
-def test_the_handler_returns_503_after_the_majority_is_lost(harness):
-    pytest.importorskip("flask")
-    hosts = harness.deploy("three_hosts")
-    (hosts[0].directory / "coordination.py").write_text(snippet("integrations", "# coordination.py"))
-    others = [host.start("-c", OPENING + "here.wait()", forked=True) for host in hosts[1:]]
-    web = hosts[0].start("-c", snippet("integrations", "@app.errorhandler") + CONSOLE)
-    assert web.read() == "ready"
-    until(lambda: web.ask("app.test_client().get('/flags').status_code") == "200", "the group starts")
-    for other in others:
-        other.kill()
-    until(lambda: web.ask("app.test_client().get('/flags').status_code") != "200", "the request fails")
-    assert (
-        web.ask("(reply := app.test_client().get('/flags')).status_code, reply.headers['Retry-After']") == "(503, '5')"
-    )
-
-
-#: The start of a mount in the table of operating-jobs.md, with the application's setup and a function that returns the
-#: response to a GET request.
-MOUNTS = {
-    "app.register_blueprint": """
-from flask import Flask
-from coord.contrib.flask import dashboard
-app = Flask("shop")
-{mount}
-get = lambda path: app.test_client().get(path, follow_redirects=True)
-""",
-    "app.mount": """
-import asyncio, httpx
-from fastapi import FastAPI
-from coord.contrib import dashboard
-app = FastAPI()
-{mount}
-client = httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://shop.test", follow_redirects=True)
-get = lambda path: asyncio.run(client.get(path))
-""",
-    "DispatcherMiddleware": """
-from flask import Flask
-from werkzeug.middleware.dispatcher import DispatcherMiddleware
-from werkzeug.test import Client
-from coord.contrib import dashboard
-app = Flask("shop")
-client = Client({mount})
-get = lambda path: client.get(path, follow_redirects=True)
-""",
-}
-
-
-@pytest.mark.parametrize("mount", slow(*MOUNTS))
-def test_the_mounted_dashboard_shows_the_jobs_only_to_an_admin(console, mount):
-    for module in "fastapi", "flask", "httpx":
-        pytest.importorskip(module)
-    application = MOUNTS[mount].format(mount=inline("operating-jobs", mount))
-    web = console(snippet("schedules", "def sweep") + "users = [None]\nadmin_name = lambda _: users[-1]" + application)
-    assert web.ask("get('/coord/jobs.json').status_code") == "403"
-    web.ask("users.append('ada')")
-    assert web.ask("'<title>' in get('/coord').text") == "True"
-    until(lambda: "reports/nightly" in web.ask("get('/coord/jobs.json').text"), "the dashboard lists the job")
-
-
-DJANGO_SITE = """
-import django
-from django.conf import settings
-from django.core.management import call_command
-from django.test import Client
-from django.urls import include, path
-settings.configure(
-    BASE_DIR=".",
-    COORD={"data_dir": "shared"},
-    SECRET_KEY="test",
-    ALLOWED_HOSTS=["testserver"],
-    ROOT_URLCONF="__main__",
-    DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}},
-    INSTALLED_APPS=[*(f"django.contrib.{app}" for app in ("auth", "contenttypes", "sessions")), "coord.contrib.django"],
-    MIDDLEWARE=[
-        "django.contrib.sessions.middleware.SessionMiddleware",
-        "django.contrib.auth.middleware.AuthenticationMiddleware",
-    ],
-)
-django.setup()
-urlpatterns = [MOUNT]
-call_command("migrate", verbosity=0)
-from django.contrib.auth.models import User
-client = Client()
-"""
-
-
-@pytest.mark.parametrize("page", slow("operating-jobs", "changing-settings"))
-def test_the_dashboard_of_django_shows_values_only_with_a_prefix(here, console, page):
-    pytest.importorskip("django")
-    here.config["flags/motto"] = "onwards"
-    web = console(DJANGO_SITE.replace("MOUNT", inline(page, 'path("coord"')))
-    assert web.ask("client.get('/coord/jobs.json').status_code") in ("302", "403")
-    web.ask("client.force_login(User.objects.create_superuser('ada'))")
-    assert web.ask("'<title>' in client.get('/coord/').content.decode()") == "True"
-    assert ("onwards" in web.ask("client.get('/coord/coord-settings.json').content")) == (page == "changing-settings")
-
-
-@pytest.mark.slow
-def test_a_watch_that_starts_during_an_outage_opens_later(harness):
-    first, *others = harness.deploy("three_hosts", PYTHONUNBUFFERED=1)
-    watch = inline("config-map", 'config.watch("flags/"')
-    worker = start_console(first, f"{OPENING}fn = lambda event: print(event.key)\n{watch}\n")
-    for other in others:
-        other.start("-c", f"{OPENING}config['flags/a'] = 1\nhere.wait()", forked=True)
-    assert worker.read() == "flags/a"

@@ -12,7 +12,7 @@ from typing import Any
 
 from django.conf import global_settings, settings
 from django.db import transaction
-from django.http import HttpResponse
+from django.http import HttpResponse, HttpResponsePermanentRedirect
 from django.urls import NoReverseMatch, is_valid_path, re_path, reverse
 from django.views.decorators.csrf import csrf_exempt
 
@@ -49,7 +49,10 @@ def _dashboard(request: Any, page: str = "", settings: str | None = None) -> Any
         environ = routed(request.META, request.path, page)
         name = user_in(str(user.get_username()) or True)
         response = _mount(settings).respond(environ, request.read, name, may_operate=may_operate, may_edit=may_edit)
-    return HttpResponse(response.body, status=response.status, headers=dict(response.headers))
+    headers = dict(response.headers)
+    if location := headers.get("Location"):  # Django's test client needs the `url` that only its redirect classes have
+        return HttpResponsePermanentRedirect(location, content=response.body, status=response.status, headers=headers)
+    return HttpResponse(response.body, status=response.status, headers=headers)
 
 
 def _login_url() -> Any:

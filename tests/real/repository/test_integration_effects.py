@@ -345,6 +345,14 @@ def test_the_dashboard_of_django_shows_values_only_with_a_prefix(here, console, 
     assert ("onwards" in web.ask("client.get('/coord/coord-settings.json').content")) == (page == "changing-settings")
 
 
+def test_djangos_test_client_follows_the_redirect_of_the_dashboard(console):
+    pytest.importorskip("django")
+    web = console(DJANGO_SITE.replace("MOUNT", inline("operating-jobs", 'path("coord"')))
+    web.ask("client.force_login(User.objects.create_superuser('ada'))")
+    assert web.ask("(page := get('/coord', follow=True)).redirect_chain") == "[('./coord/', 308)]"
+    assert web.ask("'<title>' in page.text") == "True"
+
+
 @pytest.mark.slow
 def test_djangos_permission_allows_editing_settings_but_not_operating_jobs(here, console):
     pytest.importorskip("django")

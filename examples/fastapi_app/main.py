@@ -1,7 +1,7 @@
 """A FastAPI application that refreshes an exchange rate on a schedule, once across all of uvicorn's workers.
 
 pip install fastapi uvicorn httpx pytest
-uvicorn main:app --workers 4
+uvicorn main:app --workers 4 --timeout-graceful-shutdown 10
 curl http://127.0.0.1:8000/
 pytest
 """

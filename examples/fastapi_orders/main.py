@@ -5,7 +5,7 @@ It needs a PostgreSQL with max_prepared_transactions above 0, and this table:
 CREATE TABLE orders (id integer PRIMARY KEY)
 
 pip install fastapi uvicorn "sqlalchemy[asyncio]" asyncpg
-DATABASE_URL=postgresql+asyncpg://app@localhost/shop uvicorn main:app --workers 4
+DATABASE_URL=postgresql+asyncpg://app@localhost/shop uvicorn main:app --workers 4 --timeout-graceful-shutdown 10
 curl -X POST http://127.0.0.1:8000/orders/7
 curl http://127.0.0.1:8000/
 """

@@ -15,7 +15,7 @@ import pytest
 import coord
 from support.command_line import parsed, run
 from support.node_group import STEADY
-from support.pages import blocks, read
+from support.pages import blocks, inline, read
 from support.waiting import MAX_WAIT, until
 
 #: Answers each expression on stdin with its value, or with the name of its exception.
@@ -54,13 +54,6 @@ def snippet(page, text, changes=None):
         assert old in code
         code = code.replace(old, new)
     return code
-
-
-def inline(page, start):
-    """Return the page's first line of a shell block, or else its first inline code, that starts with `start`."""
-    text = read(page)
-    found = "".join(blocks(text, "sh")).splitlines() + re.findall(r"(?<!`)`([^`\n]+)`", text)
-    return next(code for code in found if code.startswith(start))
 
 
 def table(page, heading):

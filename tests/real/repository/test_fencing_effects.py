@@ -11,8 +11,9 @@ import re
 
 import pytest
 
-from real.repository.guide_programs import OPENING, console, here, host, inline, snippet  # noqa: F401
+from real.repository.guide_programs import OPENING, console, here, host, snippet  # noqa: F401
 from support.command_line import output
+from support.pages import inline
 from support.ports import free_port
 from support.postgres_fixtures import postgres, postgres_template  # noqa: F401
 from support.slow import slow_after

@@ -27,14 +27,13 @@ from real.repository.guide_programs import (  # noqa: F401
     console,
     here,
     host,
-    inline,
     snippet,
     start,
     start_console,
     table,
 )
 from support.command_line import output, run
-from support.pages import blocks, read
+from support.pages import blocks, inline, read
 from support.ports import free_port
 from support.slow import slow, slow_after
 from support.waiting import LONG_WAIT, MAX_WAIT, until

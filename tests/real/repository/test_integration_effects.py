@@ -25,10 +25,10 @@ from real.repository.guide_programs import (  # noqa: F401
     console,
     here,
     host,
-    inline,
     snippet,
     table,
 )
+from support.pages import inline
 from support.slow import slow, slow_after
 from support.waiting import until
 

@@ -74,7 +74,7 @@ class ShownSignature(Signature):
 
     def _warn(self, reason: str, remedy: str) -> None:
         misuse.warn(
-            "response model",
+            f"response model of {name_of(self.function)}",  # one harmless function must not hide an endpoint's leak
             "coord hides the return annotation of %s from FastAPI, because %s. If this function is an endpoint, its "
             "responses keep the fields that the model omits. %s response_model= to the route.",
             name_of(self.function),

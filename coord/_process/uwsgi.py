@@ -8,10 +8,11 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from typing import Any
 
 from coord._platform.clock import clock
+from coord._platform.green_threads import is_gevent_patched
 from coord._platform.logs import Log
 from coord._platform.posix import signal
 from coord._platform.signals import die_of
@@ -128,11 +129,16 @@ def blocking_sighup() -> Iterator[None]:
         signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGHUP])
 
 
+def starting_coordinator() -> AbstractContextManager[None]:
+    """Like `blocking_sighup`, for a block that waits. Other greenlets would share its mask, and pass it to children."""
+    return nullcontext() if is_gevent_patched() else blocking_sighup()
+
+
 def _has_graceful_stop() -> bool:
     """Return whether uWSGI may have been given a graceful way to stop, even if that way is not SIGTERM."""
     options = getattr(_api(), "opt", {})
     # An emperor stops its vassals through a pipe, so their options do not show how they stop.
-    if not options or "UWSGI_EMPEROR_FD" in os.environ or "master-fifo" in options or "exit-on-reload" in options:
+    if not options or "UWSGI_EMPEROR_FD" in os.environ or "master-fifo" in options:
         return True
     # A value is bytes, or a list for a repeated option. The names of uWSGI's graceful handlers start with "grace".
     return any(name.startswith("hook-") and " grace" in str(value) for name, value in options.items())

@@ -304,7 +304,7 @@ class Lifecycle:
                 if origin is State.STOPPED:
                     self._reset_lifetime(forked=False)
                 startups.check()
-                with uwsgi.blocking_sighup():
+                with uwsgi.starting_coordinator():
                     self.backend.begin_lifetime(timeout)
             except BaseException:
                 # The state may belong to a later start of a Node, or to a forked child in which a greenlet continues.

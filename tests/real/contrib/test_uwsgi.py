@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from coord._process import uwsgi
 from real.contrib.serving.setups import during_a_run, events, prepare, roles
 from support.server import Server
 from support.server_options import UWSGI, checked, printed
@@ -139,13 +140,26 @@ def test_the_master_kills_a_worker_that_is_stuck_in_a_request(directory: Path) -
         assert "NO MERCY" in server.log()
 
 
+@pytest.mark.parametrize("has_greenlets", [False, True])
+def test_a_start_blocks_sighup_unless_greenlets_share_its_thread(monkeypatch, has_greenlets) -> None:
+    monkeypatch.setattr(uwsgi, "is_worker", lambda: True)
+    monkeypatch.setattr(uwsgi, "is_gevent_patched", lambda: has_greenlets)
+    with uwsgi.starting_coordinator():
+        assert (signal.SIGHUP in signal.pthread_sigmask(signal.SIG_BLOCK, [])) is not has_greenlets
+
+
 def await_periodic_tasks(server: Server) -> None:
     runs = len(events(server, "ended"))
     until(lambda: len(events(server, "ended")) >= runs + 2, "the job has run twice more")
 
 
 @pytest.mark.parametrize(
-    "options", [f"{BARE} --processes 2", pytest.param("--enable-threads --die-on-term", marks=pytest.mark.slow)]
+    "options",
+    [
+        f"{BARE} --processes 2",
+        pytest.param("--enable-threads --die-on-term", marks=pytest.mark.slow),
+        pytest.param(f"{BARE} --exit-on-reload", marks=pytest.mark.slow),
+    ],
 )
 def test_one_worker_warns_about_a_missing_stop_hook(directory: Path, options: str) -> None:
     with serving(directory, options) as server:
@@ -162,7 +176,7 @@ def test_one_worker_warns_about_a_missing_stop_hook(directory: Path, options: st
         pytest.param(printed("integrations", "uwsgi"), id="manual"),
         *(
             pytest.param(f"{BARE} {option}", marks=pytest.mark.slow, id=option)
-            for option in ("--ini stop.ini", "--master-fifo fifo", "--exit-on-reload")
+            for option in ("--ini stop.ini", "--master-fifo fifo")
         ),
     ],
 )

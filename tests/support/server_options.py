@@ -30,6 +30,8 @@ _OWN_SETTINGS = {"wsgi_app", "bind", "control_socket", "workers", "preload_app"}
 _REASONS = {
     "--binary-path": "pyuwsgi reloads by running this program",
     "--config": "adds hooks to gunicorn, such as one that calls `gc.freeze`",
+    "--ini": "coord must find uWSGI's stop hook in a file too",
+    "--emperor": "coord must not warn about the options of a vassal",
     "--debug": "turns on Flask's reloader",
     "--reload": "turns on uvicorn's reloader",
     "--exclude-patterns": "under Wine, Flask's reloader needs minutes to poll every module",

@@ -29,6 +29,7 @@ from real.repository.guide_programs import (  # noqa: F401
     table,
 )
 from support.pages import inline
+from support.server_options import UVICORN_OPTIONS
 from support.slow import slow, slow_after
 from support.waiting import until
 
@@ -37,6 +38,8 @@ MIGRATIONS = {
     "flask": ("def create_app", "create_app()\nprint('started')\ninput()"),
     "django": ('call_command("migrate")', "print('started')\ninput()"),
 }
+
+UVICORN = " ".join(["uvicorn app:application --uds socket", *UVICORN_OPTIONS])
 
 
 @pytest.mark.parametrize("framework", slow(*MIGRATIONS))
@@ -102,7 +105,7 @@ DRAMATIQ = "import dramatiq.brokers.stub\ndramatiq.set_broker(dramatiq.brokers.s
 #: By the arguments of Python: the row in the table of frameworks, and the module around the row's code.
 FRAMEWORKS = {
     "gunicorn app --bind unix:socket": ("any WSGI application", WSGI),
-    "uvicorn app:application --uds socket": ("any ASGI application, such as Quart", QUART),
+    UVICORN: ("any ASGI application, such as Quart", QUART),
     "rq.cli worker -c app --url unix://{directory}/redis": ("RQ, Dramatiq", "{setup}"),
     "dramatiq app --processes 1": ("RQ, Dramatiq", DRAMATIQ),
 }
@@ -165,7 +168,7 @@ routes = {"http": get_asgi_application()}
 """
 
 
-@pytest.mark.parametrize("line", slow("uvicorn app:application --uds socket", "daphne app:application -u socket"))
+@pytest.mark.parametrize("line", slow(UVICORN, "daphne app:application --unix-socket socket"))
 def test_the_wrapped_router_of_channels_runs_the_job_to_its_end(host, here, line):
     pytest.importorskip("channels")
     Path("shop").mkdir()

@@ -17,7 +17,7 @@ from contextlib import suppress
 from functools import partial, update_wrapper
 from inspect import BoundArguments, Parameter, Signature, isawaitable, signature, unwrap
 from types import MethodType
-from typing import Any, NoReturn
+from typing import Any, NoReturn, Protocol
 
 from coord._features.response_models import ShownSignature
 from coord._features.usage import misuse
@@ -37,8 +37,28 @@ _VARIADIC = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 _INSTANCES = ("self", "cls")
 #: The attribute of a wrapper that can skip calls. `functools.wraps` copies it to the wrappers of outer decorators.
 _MAY_SKIP = "_coord_may_skip"
+#: The attribute of a wrapper that lists its `leader_only` decorators, outermost first. It is copied in the same way.
+_GUARDS = "_coord_guards"
 #: Stands for the instance of a method if a framework only creates it during the call.
 _UNKNOWN = object()
+
+
+class Guard(Protocol):
+    """The `leader_only` of one function, as a job's decorator above it uses it."""
+
+    election: str
+
+    def admits(self) -> bool:
+        """Return whether a call would run the function. Campaigns, blocks and raises like that call."""
+
+    def leads(self) -> bool:
+        """Return whether this process is known to lead. Never blocks."""
+
+    def is_standby(self) -> bool:
+        """Return whether a call is known to be skipped, without starting or awaiting a campaign. Never blocks."""
+
+    def reject(self) -> None:
+        """Raise NotHeld if the application has asked for that instead of a skipped call."""
 
 
 class Decorated:
@@ -69,6 +89,8 @@ class Decorated:
         self.label = name_of(self._fn)
         self.is_async = is_async(self._fn)
         self._is_dummy = _is_django_dummy(self._fn)
+        #: The `leader_only` decorators of the function. `wrap` passes them on to outer decorators.
+        self.guards = _guards_of(self._fn)
         declared = signature_of(self._fn)
         (misuse.record_registered if decorator == "schedule" else misuse.record_guarded)(self._fn)
         self._wraps_generator = misuse.wraps_generator(self._fn)
@@ -199,6 +221,8 @@ class Decorated:
         update_wrapper(wrapper, self._fn)
         if self._shown.may_skip:
             setattr(wrapper, _MAY_SKIP, True)
+        if self.guards:
+            setattr(wrapper, _GUARDS, self.guards)
         if self._replaces_signature:
             wrapper.__signature__ = self._shown  # type: ignore[attr-defined]
         if run is not None or hasattr(wrapper, "run"):
@@ -242,6 +266,11 @@ class Decorated:
         scope = self.label.rpartition(".")[0]
         in_class = bool(scope) and not scope.endswith("<locals>")
         return in_class and next(iter(self._shown.parameters), "") in _INSTANCES
+
+
+def _guards_of(fn: Callable[..., Any]) -> tuple[Guard, ...]:
+    found = (getattr(one, _GUARDS, None) for one in (fn, implementation(fn)))
+    return next((guards for guards in found if isinstance(guards, tuple)), ())  # a mock has every attribute
 
 
 def _is_django_dummy(fn: Callable[..., Any]) -> bool:

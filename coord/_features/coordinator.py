@@ -701,7 +701,12 @@ class Coordinator:
         The first call starts a campaign, unless the process already has a candidate, and waits up to 5 s for a leader
         to be elected. That campaign yields to any other candidate of this coordinator when no call is running. Calls
         that keep a hook, `run` or `lead` waiting for 5 s are signalled, as in a transfer.
-        For a job that must run once per period, use `once` instead.
+
+        Below `schedule`, `schedule_set` or `once`, the job runs in the leader, which must therefore declare it. Another
+        process uses no attempt, and leaves the run to the current or next leader. A manual run there has the outcome
+        "busy", or raises NotHeld if `otherwise` is "raise". A process without a candidate campaigns when it has a run
+        to start. None of this applies under `in_memory`, or if the job only calls a `leader_only` function, or if a
+        decorator in between does not use `functools.wraps`. A skipped call then counts as the job's success.
 
         `lock_delay` is the same as for `lock`. Raises TypeError in the same cases as `locked`.
         """

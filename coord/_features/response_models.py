@@ -73,6 +73,7 @@ class ShownSignature(Signature):
         return model
 
     def _warn(self, reason: str, remedy: str) -> None:
+        assert self.function is not None
         misuse.warn(
             f"response model of {name_of(self.function)}",  # one harmless function must not hide an endpoint's leak
             "coord hides the return annotation of %s from FastAPI, because %s. If this function is an endpoint, its "

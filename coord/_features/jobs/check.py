@@ -260,7 +260,7 @@ class ScheduleCheck:
         has_missed = self.trigger is None and schedule.has_missed_run(store, self._key[0], due)
 
         def report(error: BaseException) -> None:
-            if not run.is_cancelled:
+            if not (run.is_cancelled or run.is_skipped):
                 run.log_failure(error, ending)
 
         def call(hold: Hold) -> None:
@@ -293,6 +293,8 @@ class ScheduleCheck:
         try:
             execute(schedule.job, run, call, partial(self._is_allowed, may_start))
         except BaseException as error:
+            if run.is_skipped:
+                return None
             if run.outcome != RAN:
                 raise
             if ending:

@@ -10,11 +10,12 @@ from __future__ import annotations
 import math
 import os
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 
 from coord._client.view import without_retry_advice
+from coord._features.callables import Guard
 from coord._features.calls.caller import Caller, CallerVar, Jobs
 from coord._features.calls.transfer_warning import warn_if_cut_short
 from coord._features.jobs import rules
@@ -83,8 +84,12 @@ class JobInvocation:
         history: KeyHistory | None,
         time_limit: float | None,
         new_locks: NewLocks,
+        guards: Sequence[Guard],
     ) -> None:
         """Create a run. `history` holds the period keys that the job's key function returned earlier."""
+        self.guards = guards
+        #: Shared with the run's losses. See `RunLosses.guards`.
+        self._passed: dict[int, bool | None] = dict.fromkeys(map(id, guards))
         self.key = period.key
         self._shown_name = shown_job(period.name)
         #: The lock that the run holds exclusively.
@@ -123,6 +128,21 @@ class JobInvocation:
     def is_cancelled(self) -> bool:
         """Whether an operator or the time limit has ended the run. Valid after `enter`."""
         return self.holds.is_revoked
+
+    @property
+    def is_skipped(self) -> bool:
+        """Whether the run has started, but `leader_only` has skipped the body of its function."""
+        return False in self._passed.values()
+
+    def leads(self) -> bool:
+        """Return whether the function's `leader_only` admits a call. If not, the run must be left to the leader.
+
+        Raises NotHeld for a caller that has asked for it, unless the period is done.
+        """
+        guard = next((guard for guard in self.guards if not guard.admits()), None)
+        if guard is not None and not self.is_in_background and not self.is_done():
+            guard.reject()
+        return guard is None
 
     def is_done(self) -> bool:
         """Return whether the period is known to be done, without taking the lock. May renew its record."""
@@ -172,6 +192,7 @@ class JobInvocation:
         runs the function.
         """
         self.holds = RunHolds(self._caller, self._store, self._period, self._new_locks, self.admission.holds)
+        self.holds.losses.guards = self._passed
         self._owner = owner
         self._jobs = self._caller.jobs
         with self._jobs.condition:
@@ -199,6 +220,8 @@ class JobInvocation:
 
     def begin(self) -> bool:
         """Record the start of the run. Return False if the function must not be called. Check the hold afterwards."""
+        if not self.leads():
+            return False
         with self._begin_lock:
             self.holds.check()
             self.outcome = self._recorder.begin()
@@ -242,7 +265,9 @@ class JobInvocation:
                     self.holds.check()
                 return
             try:
-                if self.outcome == RAN:
+                if self.is_skipped and not self.is_cancelled:
+                    self._give_back()
+                elif self.outcome == RAN:
                     self._ended_at = self._store.clock()
                     has_failed = error is not None or self.is_cancelled
                     is_unfinished = not has_failed and self.holds.may_be_unfinished()
@@ -260,6 +285,14 @@ class JobInvocation:
             finally:
                 self.move_to(None)
                 self.holds.release()
+
+    def _give_back(self) -> None:
+        """Reopen the period after a term has ended between the start of the run and the call of its function."""
+        self.outcome = BUSY
+        election = next(guard.election for guard in self.guards if self._passed[id(guard)] is False)
+        reason = f"its process stopped leading election {election!r} as the run started"
+        _log.info("Job %s was skipped in %s, because %s.", self._shown_name, self._period.label, reason)
+        self._store_failure(rules.Failure(f"skipped, because {reason}", is_skip=True))
 
     def _end_with(self, error: BaseException) -> None:
         if self._period.has_own_lock and isinstance(error, KeyboardInterrupt):
@@ -452,7 +485,9 @@ class JobInvocation:
                 self._shown_name,
                 self._period.label,
             )
-        failure = rules.Failure(describe(error), traceback_of(error))
+        self._store_failure(rules.Failure(describe(error), traceback_of(error)))
+
+    def _store_failure(self, failure: rules.Failure) -> None:
         try:
             if self.is_in_background and self.holds.may_resume:
                 self._keep_recording(failure, _TRANSIENT)

@@ -84,6 +84,7 @@ _SKIP_REASONS = {
     GIVEN_UP: "it has no attempts left",
     PAUSED: "it is paused",
 }
+_NOT_LEADER = ", or this process does not lead the election of its leader_only"
 #: The logged skips, by function and outcome. Job names would make this grow without limit.
 _LOGGED_SKIPS: CallerVar[WarnOnce] = CallerVar(WarnOnce, per_lifetime=True)
 
@@ -305,7 +306,10 @@ class JobSettings:
         is_own_key = not explicit and (callable(self.key) or key == self.key)
         history = self._history if is_own_key else None
         store = store or CoordinatorStore(self.caller)
-        return JobInvocation(self.caller, store, period, history, self._time_limit, partial(self._new_locks, period))
+        new_locks = partial(self._new_locks, period)
+        # `in_memory` has no leader that would take the run instead.
+        guards = () if self.caller.serving.is_in_memory else function.guards
+        return JobInvocation(self.caller, store, period, history, self._time_limit, new_locks, guards)
 
     def new_slot(self, priority: int) -> Lock:
         name = str(self.name)
@@ -326,6 +330,13 @@ class JobSettings:
         if key is None and self.key is None:
             raise TypeError(f'{function.label}() was not called, because the job has no default key. Pass key="...".')
         return function.prepare(arguments, keywords)
+
+    def checks_leader_first(self, run: JobInvocation) -> bool:
+        """Return whether a standby must leave the job's lock alone, because the leader would skip a locked job.
+
+        A call that waits must instead wait for the leader's run. `JobInvocation.begin` checks in either case.
+        """
+        return bool(run.guards) and not self.waits
 
     def has_waited_in_vain(self, report: JobRun) -> bool:
         """Return whether a waiting call returns as it would after a success, although the job has failed."""
@@ -361,7 +372,7 @@ class JobSettings:
                 "%s() did not run, because %s (%s %r). Use its run() method to get the outcome%s. Further such "
                 "calls are not logged.",
                 function.label,
-                _SKIP_REASONS[report.outcome],
+                _SKIP_REASONS[report.outcome] + (_NOT_LEADER if function.guards and report.outcome == BUSY else ""),
                 self._key_noun,
                 report.key,
                 ", or trigger(again=True) to force a run" if self._is_scheduled else "",
@@ -436,6 +447,8 @@ def execute(
     The run is skipped if `allowed()` returns False once the lock is held.
     """
     run.check_not_inside(threading.get_ident(), job.waits, job.timeout)
+    if job.checks_leader_first(run) and not run.leads():
+        return job.report(run)
     try:
         run.admission.acquire(job.waits, job.timeout)
         if not run.admission.holds:

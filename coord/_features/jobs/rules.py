@@ -83,6 +83,8 @@ def answer_trigger(trigger: Trigger, **fields: object) -> Update:
 class Failure(NamedTuple):
     error: str
     traceback: str = ""
+    #: `leader_only` has skipped the function, so the attempt does not count, and has no retry delay.
+    is_skip: bool = False
 
 
 class Period(NamedTuple):
@@ -294,7 +296,9 @@ def end(period: Period, read: Read, record: RunRecord, failure: Failure | None, 
             path = backfill_path(period.name)
             puts.append(Put(path, successes.latest([read(path, False)[0], successes.due_of(period.key)], now)))
     else:
-        delay = period.delay(record.tries)
+        if failure.is_skip and period.trigger is None:  # the requester of a trigger waits for this attempt's number
+            record = record.updated(tries=record.tries - 1).without("is_last")
+        delay = 0.0 if failure.is_skip else period.delay(record.tries)
         ended = record.updated(state=FAILED, ended=now, failures=(record.failures or 0) + 1, retry=delay)
         ended = ended.updated(error=stored_error(failure.error), traceback=stored_traceback(failure.traceback))
         if delay:

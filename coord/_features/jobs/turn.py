@@ -5,7 +5,8 @@ others check later and later whether it has. The order only saves work, because 
 whether a run starts.
 
 A worker whose run has failed moves to the end of the order, until one of its runs succeeds. A worker leaves the order
-while it cannot start a run, for example because its event loop is blocked.
+while it cannot start a run, for example because its event loop is blocked. If the function has `leader_only`, the
+leader goes first, and its standbys start no run.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from coord._client.loop import Loop
+from coord._features.calls.caller import CallerVar
 from coord._features.config.followed import Followed, value_of
 from coord._features.jobs.check import STUCK_MAX, Finding, PastRuns, ReportFilter, ScheduleCheck, Step
 from coord._features.jobs.definition import Schedule
@@ -22,11 +24,12 @@ from coord._features.jobs.order import NO_PENALTY, RECYCLING_PENALTY, Place
 from coord._features.jobs.presence import Roster
 from coord._platform.logs import Log
 from coord._platform.threads import Task
+from coord._platform.warn_once import WarnOnce
 from coord._process.server import admits_run, is_due_for_recycling
 from coord._records.job_keys import retry_path
 from coord._records.job_pause import pause_path, pause_scopes, read_pause
 from coord._records.job_trigger import Trigger
-from coord._records.names import shown_job
+from coord._records.names import set_of, shown_job
 from coord._records.timetable import period_key
 
 _log = Log("coord.jobs")
@@ -35,6 +38,8 @@ _log = Log("coord.jobs")
 _BACKOFF_SECONDS, _BACKOFF_SECONDS_MAX = 1.0, 8.0
 #: Seconds that a worker may need to check a run and to take the job's lock.
 _START_SECONDS = 0.25
+#: The schedules and sets that this process has left to their leader, and logged that.
+_LOGGED_STANDBYS: CallerVar[WarnOnce] = CallerVar(WarnOnce, per_lifetime=True)
 
 
 class State(Enum):
@@ -116,6 +121,8 @@ class Turn:
         self._wait.due = self.plan.pending()
 
     def place(self) -> Place:
+        if (guards := self.schedule.function.guards) and all(guard.leads() for guard in guards):
+            return Place(0, 1, int(not self.penalty))  # no other worker can run the job
         if self.schedule.is_item:
             return self._roster.rank_item(self.schedule.definition, self.penalty, self.name)
         return self._roster.rank(self.schedule.definition, self.penalty)
@@ -199,7 +206,18 @@ class Turn:
                     "an ASGI server, or in `coord worker` without gevent."
                 )
             return False
-        return self.schedule.is_responsive(loop, on_response)
+        return not self._is_standby() and self.schedule.is_responsive(loop, on_response)
+
+    def _is_standby(self) -> bool:
+        guard = next((guard for guard in self.schedule.function.guards if guard.is_standby()), None)
+        if guard is not None and _LOGGED_STANDBYS.get(self.schedule.caller).is_first(set_of(self.name)):
+            _log.info(
+                "Schedule %r runs only in the leader of election %r. This process does not lead, so the runs become "
+                "overdue unless the leader declares that schedule too.",
+                set_of(self.name),
+                guard.election,
+            )
+        return guard is not None
 
     def step_back_for_recycling(self) -> bool:
         """Take a penalty if this worker has become due for recycling. Return whether the penalty is new."""

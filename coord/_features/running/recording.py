@@ -51,6 +51,12 @@ def record_skip(loop: Loop | None) -> None:
         record_state(loop.local.own.lease.state(loop.clock()))
 
 
+def record_guard(guard: object, *, has_passed: bool) -> None:
+    """Record whether `leader_only` has called its function. It matters if that function is the run's own."""
+    if (run := current_run()) is not None and not run.guards.get(id(guard), True):
+        run.guards[id(guard)] = has_passed
+
+
 def record_watching() -> None:
     """Record that the caller has an event or a callback for the loss of a hold, which other threads may act on."""
     if (run := current_run()) is not None:

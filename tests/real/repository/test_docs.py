@@ -104,7 +104,7 @@ def test_the_code_of_a_page_prints_the_expected_output(page: str, workdir: Path)
 
 
 def test_the_leader_loops_run(workdir: Path) -> None:
-    first, second, _ = blocks(read("elections").replace("here.wait()", "here.start()"))
+    first, second, *_ = blocks(read("elections").replace("here.wait()", "here.start()"))
     wait = """
 for key in "poller", "refunds/poller":
     with here.config.watch(key) as events:

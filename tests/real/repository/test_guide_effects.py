@@ -90,6 +90,17 @@ def test_leader_only_runs_the_body_only_in_the_leader(console):
     assert leader.ask("tick()") == "'done'"
 
 
+def test_a_schedule_above_leader_only_runs_in_the_leader(console):
+    code = OPENING + snippet("elections", "def cleanup") + "here.start()\n"
+    leader = console(code + 'here.election("leader").volunteer()\n')
+    until(lambda: leader.ask("here.election('leader').leader() is not None") == "True", "the first process leads")
+    standby = console(code)
+    assert standby.ask("cleanup.run().outcome") == "'busy'"
+    assert standby.ask("cleanup.trigger().outcome") == "'ran'"
+    until(lambda: "on the active host" in leader.output, "the leader's output")
+    assert "on the active host" not in standby.output
+
+
 @pytest.mark.parametrize("style", slow_after(1, list(daemon.PROGRAMS)))
 def test_the_standby_works_only_after_the_active_daemon_has_stopped(start, style):
     code = daemon.PROGRAMS[style].replace("wait(1)", "wait(0.05)")

@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from coord._platform.passwords import without_passwords
 from coord._platform.strings import shortened, shortened_lines
+from coord._platform.tracebacks import without_library_frames
 from coord._records.job_record import FAILED, RUNNING, RunRecord
 from coord._records.job_state import StoredRun
 from coord._records.job_summary import INTERRUPTED, summarize
@@ -50,8 +51,8 @@ def stored_error(text: str) -> str:
 
 
 def stored_traceback(text: str) -> str:
-    """Like `stored_error`, for a traceback."""
-    return shortened_lines(_storable(text), TRACEBACK_LENGTH_MAX)
+    """Like `stored_error`, for a traceback. The frames of libraries are omitted first."""
+    return shortened_lines(without_library_frames(_storable(text), TRACEBACK_LENGTH_MAX), TRACEBACK_LENGTH_MAX)
 
 
 def _storable(text: str) -> str:

@@ -65,6 +65,11 @@ def role() -> Role | None:
     return None
 
 
+def is_celery_child() -> bool:
+    """Return whether this process belongs to the pool of a Celery worker."""
+    return imported("celery") is not None and role() is _CELERY_CHILD
+
+
 def is_test_run() -> bool:
     """Return whether a test runner has started this process. Tests import jobs without running them."""
     return is_pytest or _program() in _TEST_RUNNERS or _has_django_test_environment() or _django_command() == "test"

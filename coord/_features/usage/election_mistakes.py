@@ -8,8 +8,11 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from coord._features.calls.caller import Caller, CallerVar
+from coord._features.elections.local_leader import is_parent
+from coord._features.jobs.threads import start_thread
 from coord._platform.logs import Log
 from coord._platform.warn_once import WarnOnce
+from coord._process.frameworks import is_celery_child
 from coord._records.names import election_lock
 from coord.errors import CoordError
 
@@ -20,6 +23,8 @@ _UNUSED_SECONDS = 10.0
 #: A skipped call checks for a leader at most this often, and waits this long for the answer.
 _QUERY_INTERVAL_SECONDS = 60.0
 _QUERY_SECONDS = 1.0
+#: A pool process checks at most this often whether its parent leads. Its first tasks may precede the election.
+_PARENT_INTERVAL_SECONDS = 10.0
 #: An application can create any number of handles and names, so only this many are remembered.
 _REMEMBERED_MAX = 256
 
@@ -42,6 +47,8 @@ class _Mistakes:
 
 
 _MISTAKES: CallerVar[_Mistakes] = CallerVar(_Mistakes, per_lifetime=False)
+#: By election, when `check_skipped_call` may check again. A forked child must not inherit these times.
+_PARENT_CHECKS: CallerVar[dict[str, float]] = CallerVar(dict, per_lifetime=True)
 
 
 def warn_about_other_handle(caller: Caller, election: str, use: str) -> None:
@@ -92,6 +99,31 @@ def check_elected_hooks(find_caller: Callable[[], Caller | None]) -> None:
                 hook.election,
                 _UNUSED_SECONDS,
             )
+
+
+def check_skipped_call(caller: Caller, election: str) -> None:
+    """Report a `leader_only` call that a Celery pool process has skipped while its own parent leads. Never blocks."""
+    checks = _PARENT_CHECKS.get(caller)
+    if (loop := caller.loop) is None or loop.clock() < checks.get(election, -math.inf):
+        return
+    if election not in checks and len(checks) >= _REMEMBERED_MAX:
+        return
+
+    def check() -> None:
+        with suppress(CoordError):
+            holders = caller.view.lock(election_lock(election), _QUERY_SECONDS).holders
+            if holders and is_parent(holders[0].owner) and _MISTAKES.get(caller).warned.is_first((election, "pool")):
+                checks[election] = math.inf
+                _log.warning(
+                    "A leader_only call was skipped in a Celery pool process, because the worker's main process leads "
+                    "election %r. No pool process runs such a task while a main process leads. Call the function from "
+                    "a schedule or a leader hook, or replace leader_only with `locked` to run one task at a time.",
+                    election,
+                )
+
+    checks[election] = loop.clock() + _PARENT_INTERVAL_SECONDS
+    if is_celery_child():
+        start_thread(loop, f"election {election} parent", check)
 
 
 def check_call_before_serving(caller: Caller, election: str) -> None:

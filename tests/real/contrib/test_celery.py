@@ -59,6 +59,47 @@ def test_a_pool_works_and_one_beat_sends(directory: Path) -> None:
         assert "Traceback" not in pool.log()
 
 
+LEADING_PARENT = """
+import os, pathlib, coord
+from celery import signals
+from coord._features.usage import election_mistakes
+from coord.contrib.celery import serve
+from real.contrib.broker import app_at
+
+election_mistakes._PARENT_INTERVAL_SECONDS = 0.0
+app = app_at(pathlib.Path(os.environ["DATA"]).parent)
+app.conf.broker_transport_options["polling_interval"] = 0.05
+here = coord.from_env(data_dir=os.environ["DATA"])
+serve(app, here)
+here.on_leader(lambda leadership: None)
+
+@app.task
+def tick():
+    for name in ("leader", "elsewhere"):
+        SKIPPED[name]()
+    here.config.update("ticks", lambda count: count + 1, default=0)
+    tick.delay()
+
+SKIPPED = {name: here.leader_only(name)(lambda: None) for name in ("leader", "elsewhere")}
+
+@signals.worker_ready.connect
+def begin(**details):
+    tick.delay()
+"""
+
+
+def test_a_pool_process_warns_once_if_it_skips_calls_while_its_parent_leads(directory: Path) -> None:
+    (directory / "leading.py").write_text(LEADING_PARENT)
+    worker = ["celery", "-A", "leading", "worker", "--concurrency", "1", "--without-mingle"]
+    warning = "skipped in a Celery pool process, because the worker's main process leads election"
+    here = coord.open(data_dir=directory / "data", registry=None)
+    with here, here.election("elsewhere").lead(), Server(directory, *worker, cwd=directory) as pool:
+        until(lambda: f"{warning} 'leader'" in pool.log())
+        ticks = here.config.get("ticks", 0)
+        until(lambda: here.config.get("ticks", 0) > ticks + 1)
+        assert pool.log().count(warning) == 1
+
+
 FOUND = """
 import sys
 from celery import Celery

@@ -35,6 +35,8 @@ class StopState:
         self.signalled = ReentrantEvent()
         #: When a plugin or an exit first waited for the work. A later `stop` continues that grace period.
         self.grace_started_at: float | None = None
+        #: When the running work was first signalled. An exit waits for that work in several steps.
+        self.work_signalled_at: float | None = None
         #: A wait for the work, or for the open blocks, has used up its time. Later steps do not repeat that wait.
         self.has_work_timed_out = False
         self.have_blocks_timed_out = False

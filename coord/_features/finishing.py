@@ -10,6 +10,7 @@ the same machine finds that the process has exited.
 from __future__ import annotations
 
 import threading
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -17,6 +18,8 @@ from functools import partial
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.elections.candidate import Candidate, begin_close_all
 from coord._features.elections.term import Term
+from coord._features.jobs.invocation import JobInvocation
+from coord._features.jobs.records import RAN
 from coord._features.jobs.timer import TIMER
 from coord._features.locks import closing
 from coord._features.recipes.shards.worker import WORKERS
@@ -69,15 +72,20 @@ def _await_drained(caller: Caller, timeout: float) -> None:
     started = loop.clock()
     _await_work(caller, started + timeout)
     closing.await_calls(caller, started + stop_limits.for_calls(timeout))
-    if names := _awaited_jobs(caller):
+    running, recording = _awaited_jobs(caller)
+    if running:
         _log.warning(
             "%s: these jobs delayed the exit by %g s, and are still running: %s. Exit handlers run only after this "
             "wait, and after all tasks of executors have ended. To end a job sooner, signal it before the main "
             "thread ends.",
             loop.name,
-            round(timeout, 1),
-            names,
+            _seconds_waited(caller),
+            running,
         )
+    if recording:
+        _log.warning("%s: %s", loop.name, _describe_outage(caller, recording))
+    if not running and not recording:
+        loop.stop_state.work_signalled_at = None  # exit handlers may start other jobs much later
 
 
 def begin_finishing(caller: Caller) -> None:
@@ -89,6 +97,9 @@ def begin_finishing(caller: Caller) -> None:
 
 
 def _signal_work(caller: Caller, *, keep_idle: bool) -> None:
+    loop = caller.running_loop()
+    if loop.stop_state.work_signalled_at is None:
+        loop.stop_state.work_signalled_at = loop.clock()
     if (timer := TIMER.get(caller)) is not None:
         timer.begin_close()
     for worker in WORKERS.get(caller)[:]:
@@ -118,18 +129,21 @@ def _signal_and_await_work(caller: Caller, timeout: float) -> bool:
     deadline = loop.clock() + timeout
     begin_finishing(caller)
     finished = _await_work(caller, deadline)
-    if not finished and (names := _awaited_jobs(caller)):
+    running, recording = ("", "") if finished else _awaited_jobs(caller)
+    if running:
         if loop.local.own.lease.is_valid(loop.clock()):
             advice = "To wait longer, use `coord worker --grace` or call stop(timeout=...)."
         else:
-            advice = "Their functions may have ended, but no result can be recorded without a valid session."
+            advice = "Their functions are still running, and no result can be recorded without a valid session."
         _log.error(
             "%s is stopping, but these jobs did not finish within %g s and may run again elsewhere: %s. %s",
             loop.name,
-            round(timeout, 1),
-            names,
+            _seconds_waited(caller),
+            running,
             advice,
         )
+    if recording:
+        _log.error("%s is stopping, but %s", loop.name, _describe_outage(caller, recording))
     if (timer := TIMER.get(caller)) is not None:
         timer.await_withdrawals(deadline)
     loop.stop_state.has_work_timed_out = not finished and loop.clock() >= deadline
@@ -150,13 +164,37 @@ def _await_work(caller: Caller, deadline: float) -> bool:
         return finished and not jobs.threads
 
 
-def _awaited_jobs(caller: Caller) -> str:
-    """Return the names of the running jobs, or "" if this thread runs a job and so has not waited."""
+def _seconds_waited(caller: Caller) -> float:
+    loop = caller.running_loop()
+    since = loop.stop_state.work_signalled_at
+    return 0.0 if since is None else round(loop.clock() - since, 1)
+
+
+def _describe_outage(caller: Caller, names: str) -> str:
+    return (
+        f"after {_seconds_waited(caller):g} s, the group has not confirmed the records of these jobs, whose functions "
+        f"are not running: {names}. They may run again. Keep the group available until its workers' jobs have ended. "
+        f"Cause: {caller.view.why_no_answer()}."
+    )
+
+
+def _awaited_jobs(caller: Caller) -> tuple[str, str]:
+    """Return the names of the jobs whose functions are running, and of those that only wait for the group.
+
+    Both are empty if this thread runs a job and so has not waited.
+    """
     jobs = caller.jobs
     with jobs.condition:
         if threading.get_ident() in jobs.threads.values():
-            return ""
-        return ", ".join(sorted(shown_job(job_of_lock(lock), quoted=False) for lock, _ in jobs.executing))
+            return "", ""
+        locks = Counter(lock for lock, _ in jobs.executing)
+        runs = [run for run in jobs.threads if isinstance(run, JobInvocation)]
+    idle = Counter(run.lock_name for run in runs if run.outcome != RAN or run.holds.losses.has_returned)
+    return _job_names(locks - idle), _job_names(idle)
+
+
+def _job_names(locks: Counter[str]) -> str:
+    return ", ".join(sorted(shown_job(job_of_lock(lock), quoted=False) for lock in locks))
 
 
 def finish_for_stop(caller: Caller, timeout: float | None, close_seconds: float) -> tuple[bool, float]:

@@ -39,9 +39,9 @@ def _check(loop: Loop, running: RunningCallback, consequence: str) -> None:
         running.is_reported = True
         _log.warning(
             "%s: a callback has kept later calls waiting for %.0f s. %s until it returns. Add timeouts to its blocking "
-            "calls, or move slow work out of the callback.\n%s",
+            "calls, or move slow work out of the callback.",
             loop.name,
             now - running.backlog_since,
             consequence,
-            stack_of(running.thread, running.coroutine),
+            stack=stack_of(running.thread, running.coroutine),
         )

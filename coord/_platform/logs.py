@@ -50,6 +50,7 @@ class Log:
     `fields` become attributes of the record, for structured logging. The `node` field is added if the message starts
     with the node's name. Repeated messages that differ only in float arguments are suppressed for a while, and the next
     one reports how many were suppressed. Control characters are escaped, so a name cannot forge a log line.
+    The field `stack` is also appended to the message, and keeps its line breaks.
     """
 
     def __init__(self, name: str) -> None:
@@ -279,6 +280,9 @@ def _escape(record: logging.LogRecord) -> bool:
     with ignoring(Exception):
         if not (message := record.getMessage()).isprintable():
             record.msg, record.args = printable(message), ()
+        # The stack is part of the message, because many JSON formatters drop the standard attribute for stacks.
+        if stack := getattr(record, "stack", ""):
+            record.msg, record.args = f"{printable(message)}\n{printable_lines(stack.rstrip())}", ()
     if record.exc_info:
         trace = logging.Formatter().formatException(record.exc_info)
         if (escaped := printable_lines(trace)) != trace:

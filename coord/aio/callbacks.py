@@ -18,6 +18,7 @@ from functools import partial
 from inspect import isawaitable
 from typing import Any
 
+from coord._features.jobs.stacks import EVENT_LOOPS
 from coord._platform.callbacks import check_callable, check_ignored, discard, is_async
 from coord._platform.event_loops import (
     OverrunTimer,
@@ -70,6 +71,7 @@ class Callbacks:
         running = running_event_loop()
         if running is None or running is self._event_loop:
             return
+        EVENT_LOOPS.add(running)
         if replace or (bound := self.event_loop) is None or not bound.is_running():
             self._event_loop, self._pid = running, os.getpid()
             for pump in list(self.busy):

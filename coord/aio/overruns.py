@@ -42,9 +42,9 @@ def _report(hold: Hold, seconds: float, task: asyncio.Task[Any]) -> None:
         _log.error(
             "The work under lock %r is still running %g s after its task %r was cancelled, and may overlap the next "
             "holder. Its cleanup is slow, or the cancellation was swallowed, as asyncio.wait_for can do before Python "
-            "3.12. Make its loops end when the `stopping` event of the hold or leadership is set.\n%s",
+            "3.12. Make its loops end when the `stopping` event of the hold or leadership is set.",
             hold.name,
             seconds,
             task.get_name(),
-            stack_of(threading.get_ident(), task.get_coro()),
+            stack=stack_of(threading.get_ident(), task.get_coro()),
         )

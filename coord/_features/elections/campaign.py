@@ -439,6 +439,7 @@ class Campaign:
         # The moment and the reason are set first, because other threads read the state without the condition.
         self.term_ended_at = next_moment()
         term.reason = reason
+        term.stopping_since = term.loop.clock()
         term.apply(event)
         term.leadership.stopping.set()
         self._owner.on_stopping(term)

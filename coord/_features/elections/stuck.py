@@ -60,22 +60,19 @@ class StuckWork:
         if term.wait_until(lambda: term.state in ends, self._stop_timeout):
             return term.state is State.ENDED
         if term.may_have_work:
-            self._log_stacks(term, f"did not stop within {self._stop_timeout:g} s, so the lock is kept")
+            self._log_timeout(term, self._stop_timeout)
             self._list(term, "the leader resigned")
         return False
 
-    def await_tasks(self, term: Term | None, timeout: float, waited: float = 0.0) -> bool:
-        """Block until the tasks have ended. Return False on timeout.
-
-        waited: the seconds that the caller has already waited for other work, for the log.
-        """
+    def await_tasks(self, term: Term | None, timeout: float) -> bool:
+        """Block until the tasks have ended. Return False on timeout."""
         if term is None or not term.may_have_tasks:
             return True
         if term.needs_this_thread() or term.loop.local.failure is not None:
             return False  # if the member has stopped, the lock is lost anyway
         if term.wait_until(lambda: not term.may_have_tasks, max(0.0, timeout)):
             return True
-        self._log_stacks(term, f"did not stop within {round(waited + timeout, 2):g} s, so the lock is kept")
+        self._log_timeout(term, timeout)
         return False
 
     # -- for terms that end while no caller waits. These methods do not block.
@@ -143,9 +140,16 @@ class StuckWork:
             logs.flush(max(0.0, deadline - term.loop.clock()))
             os._exit(_EXIT_STATUS)
 
+    def _log_timeout(self, term: Term, timeout: float) -> None:
+        """Log how long the work has had to stop. `timeout` may be only the last of several waits."""
+        seconds = max(0.0, timeout, term.loop.clock() - term.stopping_since)
+        consequence = ", so the lock is kept" if term.keeps_lock else ""
+        self._log_stacks(term, f"did not stop within {round(seconds, 1):g} s{consequence}")
+
     def _log_stacks(self, term: Term, what: str) -> None:
         noun = "shard" if self._work.kind == "shard" else "leader"
-        _log.error("%s: the work of %s %r %s.\n%s", term.loop.name, noun, term.leadership.name, what, _stacks_of(term))
+        stack = _stacks_of(term)
+        _log.error("%s: the work of %s %r %s.", term.loop.name, noun, term.leadership.name, what, stack=stack)
 
     def _list(self, term: Term, event: str) -> None:
         """Keep the work in the list of problems until it stops."""

@@ -101,6 +101,8 @@ class Term:
         self.cause: Cause | None = None
         self.reason = ""
         self.successor = ""
+        #: When the term left LEADING, which signals its work to stop.
+        self.stopping_since = math.inf
         #: The queued and running tasks: calls of hooks or of a shard function, and the body of `run` or `lead`.
         self.tasks: set[object] = set()
         #: The threads that are running those calls, and the scope of that body.

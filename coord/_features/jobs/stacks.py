@@ -6,24 +6,48 @@ import sys
 import traceback
 from collections.abc import Iterator
 from types import FrameType
+from typing import Any
 
+from coord._platform.forks import WeakOrderedSet
 from coord._platform.interrupts import ignoring
 from coord._platform.passwords import without_passwords
-from coord._platform.strings import shortened_lines
+from coord._platform.strings import printable, shortened_lines
 from coord._platform.tracebacks import application_traceback, is_internal
 from coord._records.job_attempts import ERROR_LENGTH_MAX, TRACEBACK_LENGTH_MAX
 
 _Frames = list[tuple[FrameType, int]]
 
+#: The event loops from which `coord.aio` was used.
+EVENT_LOOPS: WeakOrderedSet[Any] = WeakOrderedSet()
+
 
 def stack_of(thread: int, coroutine: object) -> str:
     """Return the stack of `coroutine`, or of `thread` if the run has no coroutine.
 
+    If another task occupies the coroutine's event loop, the stack of that task follows.
     The stack is only a diagnostic, so a failure to read it must not keep the caller from cancelling the work.
     """
     with ignoring(Exception):
-        return "Stack (most recent call last):\n" + _format(_frames_of(thread, coroutine))
+        text = _format(_frames_of(thread, coroutine))
+        with ignoring(Exception):
+            for other in _occupants(coroutine):
+                text += "Another task is running on the event loop, and may be blocking it.\n"
+                text += _format(_frames_of(thread, other))
+        return text
     return "The stack is unavailable on this interpreter.\n"
+
+
+def _occupants(coroutine: Any) -> Iterator[object]:
+    """Yield the coroutine of the task that is running on the event loop of a suspended `coroutine`, if there is one."""
+    if getattr(coroutine, "cr_frame", None) is None or coroutine.cr_running:
+        return
+    asyncio = sys.modules["asyncio"]
+    for loop in EVENT_LOOPS.all():
+        if loop.is_running() and (running := asyncio.current_task(loop)) is not None:
+            frames = (frame for task in asyncio.all_tasks(loop) for frame, _ in _awaited(task.get_coro()))
+            # A coroutine that could not start yet has no task.
+            if coroutine.cr_await is None or coroutine.cr_frame in frames:
+                yield running.get_coro()
 
 
 def _frames_of(thread: int, coroutine: object) -> _Frames:
@@ -66,7 +90,11 @@ def traceback_of(error: BaseException) -> str:
 
 def _format(frames: _Frames) -> str:
     first = next((place for place, (frame, _) in enumerate(frames) if not is_internal(frame)), 0)
-    return "".join(traceback.StackSummary.extract(iter(frames[first:])).format())
+    entries = traceback.StackSummary.extract(iter(frames[first:]))
+    for entry in entries:  # the log keeps a stack's line breaks, so a name must not contain any
+        entry.filename = printable(entry.filename)
+        entry.name = printable(entry.name)
+    return "Stack (most recent call last):\n" + "".join(entries.format())
 
 
 def _calls(innermost: FrameType) -> _Frames:

@@ -105,10 +105,9 @@ class Worker(Reconciler):
 
         Returns False at `deadline`, or if the caller is one of those functions.
         """
-        stopped, started = True, self._loop.clock()
+        stopped = True
         for candidate in self._candidates.copy().values():
-            now = self._loop.clock()
-            stopped &= candidate.stuck.await_tasks(candidate.campaign.term, deadline - now, now - started)
+            stopped &= candidate.stuck.await_tasks(candidate.campaign.term, deadline - self._loop.clock())
         return stopped
 
     def close(self) -> bool:

@@ -11,11 +11,12 @@ from functools import partial
 from typing import NamedTuple, Protocol
 
 from coord._client.view import without_retry_advice
+from coord._features.jobs.cut_off import REPORTED_RUNS
 from coord._features.jobs.definition import Schedule
 from coord._features.jobs.invocation import JobInvocation
 from coord._features.jobs.once import execute
 from coord._features.jobs.plan import SchedulePlan, StoredTimetable, Superseded
-from coord._features.jobs.records import DONE, GIVEN_UP, RAN, RESTING
+from coord._features.jobs.records import DONE, GIVEN_UP, RAN, RESTING, record_path
 from coord._features.jobs.rules import Update, answer_trigger
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.locks.hold import Hold
@@ -243,6 +244,7 @@ class ScheduleCheck:
 
     def _report_abandoned(self, run: JobInvocation, reason: str) -> None:
         name = self._schedule.name
+        REPORTED_RUNS.get(self._schedule.caller).append(record_path(name, run.key))
         _log.warning(
             "Schedule %s: the run for %s was abandoned, because %s. `%s` runs it.%s",
             shown_job(name),

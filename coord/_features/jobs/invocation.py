@@ -20,6 +20,7 @@ from coord._features.calls.caller import Caller, CallerVar, Jobs
 from coord._features.calls.transfer_warning import warn_if_cut_short
 from coord._features.jobs import rules
 from coord._features.jobs.admission import Admission
+from coord._features.jobs.cut_off import REPORTED_RUNS
 from coord._features.jobs.key_history import KeyHistory
 from coord._features.jobs.recorder import NO_RETRY, RunRecorder, record_cancellation
 from coord._features.jobs.records import BUSY, DONE, FAILED, GIVEN_UP, RAN, RUNNING
@@ -224,7 +225,7 @@ class JobInvocation:
             return False
         with self._begin_lock:
             self.holds.check()
-            self.outcome = self._recorder.begin()
+            self.outcome = self._recorder.begin(REPORTED_RUNS.get(self._caller))
             if self.outcome == RAN:
                 self._started_at = self._store.clock()
                 _log.info("Job %s started attempt %d for %s.", self._shown_name, self._attempt, self._period.label)

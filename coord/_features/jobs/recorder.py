@@ -5,11 +5,13 @@ The library and `coord once run` share this module.
 
 from __future__ import annotations
 
+from collections import deque
 from contextlib import suppress
 
 from coord._features.jobs import rules
+from coord._features.jobs.cut_off import CutOffRuns
 from coord._features.jobs.key_history import KeyHistory, KeyUse
-from coord._features.jobs.records import FAILED, NEWEST, RAN, RESTING, RETRY_SECONDS
+from coord._features.jobs.records import FAILED, GIVEN_UP, NEWEST, RAN, RESTING, RETRY_SECONDS
 from coord._features.jobs.store import JobStore
 from coord._records.job_record import RunRecord
 from coord._records.job_summary import job_of
@@ -38,13 +40,19 @@ class RunRecorder:
             self._renew(check)
         return check.done
 
-    def begin(self) -> str:
-        """Record the start of the run and return RAN, or return why it must not start. Needs the job's lock."""
+    def begin(self, reported: deque[str] | None = None) -> str:
+        """Record the start of the run and return RAN, or return why it must not start. Needs the job's lock.
+
+        `reported` is the process's `REPORTED_RUNS`. A command, which makes only one call, omits it.
+        """
         store, period, conflicted = self._store, self._period, None
+        cut_off = CutOffRuns(store, period, deque() if reported is None else reported)
         while True:
             start = rules.begin(period, store.read, store.name, store.now(), store.host)
             if isinstance(start, str):
                 self._renew(self._check())
+                if start == GIVEN_UP:
+                    cut_off.on_given_up()
                 return start
             try:
                 store.commit_start(period, start.update)
@@ -65,6 +73,7 @@ class RunRecorder:
             )
             return RESTING
         self.record = start.record
+        cut_off.on_start(start.update)
         return RAN
 
     def end(

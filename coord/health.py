@@ -114,7 +114,7 @@ class Health(ABC):
         if (loop := self._caller.loop) is not None:
             facts = replace(facts, failed_writes=loop.failed_writes.count)
         if listing is not None:
-            facts = replace(facts, jobs=listing.jobs)
+            facts = replace(facts, jobs=listing.jobs, cancelled_runs=listing.cancelled_runs)
             # An outdated listing must not look like a recovery, so its own time applies.
             facts = with_failures(facts, listing.failures, listing.now, tracebacks=tracebacks)
         return report | report_fields(facts) | problem_fields(facts)

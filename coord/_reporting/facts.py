@@ -6,6 +6,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Literal, NamedTuple
 
+from coord._records.cancelled_run import CancelledRun
 from coord._records.work import Work
 from coord._reporting.group_facts import GroupFacts
 from coord._reporting.job_status import JobStatus
@@ -57,6 +58,8 @@ class Facts:
     shards: Rows[ShardSetRow] | None = None
     failures: list[FailureRow] | None = None
     jobs: Mapping[str, JobStatus] | None = None
+    #: The cancelled runs that still hold locks. They are read together with `jobs`.
+    cancelled_runs: Sequence[CancelledRun] = ()
     #: The owners of all open sessions.
     owners: Collection[str] | None = None
     #: The work that this process declares, and that no process serves.

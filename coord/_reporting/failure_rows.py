@@ -10,6 +10,7 @@ from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.commands import LOCK_DELAY_MAX
 from coord._consensus.machine.records import KeyRecord
 from coord._platform.strings import first_line
+from coord._records.cancelled_run import CANCELLED_RUNS, CancelledRun, decode_cancelled_run
 from coord._records.names import planner_election
 from coord._records.work import Work
 from coord._records.work_failure import (
@@ -20,6 +21,7 @@ from coord._records.work_failure import (
 )
 from coord._reporting.facts import Facts
 from coord._reporting.rows import FailureRow, LockRow, RetryRow, Rows
+from coord.errors import AuthenticationError
 
 
 def with_failures(facts: Facts, failures: Mapping[Work, WorkFailure], now: float, *, tracebacks: bool = False) -> Facts:
@@ -90,6 +92,15 @@ def read_failures(config: ConfigReader) -> dict[Work, WorkFailure]:
         if kind in ("election", "shard") and (failure := decode_failure(record)):
             found[Work("shard" if kind == "shard" else "election", name)] = failure
     return found
+
+
+def read_cancelled_runs(config: ConfigReader) -> list[CancelledRun]:
+    """Return the valid records, oldest first. May block, and raises CoordError."""
+    try:
+        rows = sorted(config.range(CANCELLED_RUNS)[1], key=lambda row: row[1].revision)
+    except AuthenticationError:  # a client may be allowed to read only the prefixes of 0.9.0
+        return []
+    return [run for _, record in rows if (run := decode_cancelled_run(record))]
 
 
 def newest_first(config: ConfigReader) -> list[tuple[str, KeyRecord]]:

@@ -13,7 +13,7 @@ from coord._platform.logs import Log
 from coord._records.job_pause import last_pauses
 from coord._reporting.episodes import Episodes
 from coord._reporting.facts import BackendName, Facts
-from coord._reporting.failure_rows import read_failures, with_failures
+from coord._reporting.failure_rows import read_cancelled_runs, read_failures, with_failures
 from coord._reporting.group_facts import GroupFacts
 from coord._reporting.indexed_state import IndexedState
 from coord._reporting.job_index import job_summaries
@@ -159,6 +159,7 @@ class ProblemMonitor:
         copy = self._copy
         now = self._loop.wall_clock()
         facts = replace(work_facts(copy), group=self._group, backend=self._backend, jobs=_indexed_jobs(copy, now))
+        facts = replace(facts, cancelled_runs=read_cancelled_runs(copy.machine.store))
         return find_problems(with_failures(facts, read_failures(copy.machine.store), now))
 
 

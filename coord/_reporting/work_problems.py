@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from coord._platform.strings import first_line
+from coord._records.cancelled_run import CancelledRun
 from coord._records.command_holder import owner_text
 from coord._records.job_record import RUNNING
 from coord._records.job_summary import PAUSED, KeyCounts
@@ -37,6 +38,7 @@ def work_problems(facts: Facts) -> list[Problem]:
     """Return the problems in no particular order."""
     found = list(_of_shards(facts))
     found += filter(None, (_of_job(name, job, facts.backend) for name, job in (facts.jobs or {}).items()))
+    found = _with_cancelled_runs(found, facts.cancelled_runs)
     # A schedule that has never been served is not stored in the group.
     found += _of_other_subjects(map(_of_unserved, facts.unserved), found)
     found += filter(None, map(_of_lock, facts.locks.listed if facts.locks else ()))
@@ -153,6 +155,24 @@ def _of_job(name: str, job: JobStatus, backend: BackendName) -> Problem | None:
     if state == "overdue":
         return Problem(state, subject, f"It is {duration_text(overdue)} late.", "Check the logs of its workers.")
     return None
+
+
+def _with_cancelled_runs(problems: Iterable[Problem], runs: Iterable[CancelledRun]) -> list[Problem]:
+    """Add a problem for each job whose cancelled runs hold locks. It absorbs the job's own failure, if any."""
+    found = {(problem.kind, problem.subject): problem for problem in problems}
+    by_job: dict[str, list[CancelledRun]] = {}
+    for run in runs:
+        by_job.setdefault(run.job, []).append(run)
+    for name, (first, *others) in by_job.items():
+        subject = Subject("job", name)
+        text = first.text + (f" In all, {len(others) + 1} cancelled runs hold locks." if others else "")
+        workers = list(dict.fromkeys(run.by for run in by_job[name]))
+        remedy = f"If the run hangs, restart the process of {', '.join(workers[:3])}."
+        if (own := found.get(("failing", subject))) is not None:
+            text += f" {own.text}"
+            remedy += f" {own.remedy}"
+        found["failing", subject] = Problem("failing", subject, text, remedy)
+    return list(found.values())
 
 
 def _of_set(job: JobStatus, summary: SetSummary, backend: BackendName) -> Problem:

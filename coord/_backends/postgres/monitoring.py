@@ -18,7 +18,7 @@ from coord._features.jobs.config_source import ConfigSource
 from coord._features.jobs.history_cache import HistoryCache
 from coord._features.jobs.records import timestamp
 from coord._reporting.facts import report_fields
-from coord._reporting.failure_rows import read_failures, with_failures
+from coord._reporting.failure_rows import read_cancelled_runs, read_failures, with_failures
 from coord._reporting.indexed_state import IndexedCopy
 from coord._reporting.job_index import job_holders
 from coord._reporting.problem_fields import problem_fields, status_fields
@@ -49,6 +49,7 @@ def stored_problems(
         group=group,
         backend="postgresql",
         jobs=jobs,
+        cancelled_runs=[run for run in read_cancelled_runs(machine.store) if run.by in live],
         owners=owners,
         write_error=write_error,
         lacks_old_vacancies=True,

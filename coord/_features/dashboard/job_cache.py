@@ -6,6 +6,7 @@ import json
 import math
 import threading
 import time
+from collections.abc import Sequence
 from functools import cached_property
 
 from coord._features.calls.caller import Caller, CallerVar
@@ -18,9 +19,10 @@ from coord._platform.clock import clock
 from coord._platform.logs import Log
 from coord._platform.mutexes import new_lock
 from coord._platform.threads import ReentrantEvent, start_thread, wait_in_slices
+from coord._records.cancelled_run import CancelledRun
 from coord._records.work import Work
 from coord._records.work_failure import WorkFailure
-from coord._reporting.failure_rows import read_failures
+from coord._reporting.failure_rows import read_cancelled_runs, read_failures
 from coord._reporting.job_status import JobStatus, state_of
 from coord.errors import CoordError
 
@@ -38,10 +40,17 @@ _ROWS_MAX = 10_000
 class Listing:
     """The jobs, and the failures of other background work, at one time."""
 
-    def __init__(self, jobs: dict[str, JobStatus], failures: dict[Work, WorkFailure], read_at: float) -> None:
+    def __init__(
+        self,
+        jobs: dict[str, JobStatus],
+        failures: dict[Work, WorkFailure],
+        read_at: float,
+        cancelled_runs: Sequence[CancelledRun] = (),
+    ) -> None:
         """Create a listing. `read_at` is the time on `clock` at which the read started."""
         self.jobs, self.read_at, self.now = jobs, read_at, timestamp()
         self.failures = failures
+        self.cancelled_runs = cancelled_runs
 
     @cached_property
     def rows(self) -> str:
@@ -87,7 +96,8 @@ class JobCache:
             store = CoordinatorStore(caller, timeout=_REQUEST_SECONDS)
             source = ConfigSource(caller.config_as_of(False, _REQUEST_SECONDS), store.holders, store.host)
             jobs = self._history.list_jobs(source)
-            listing = Listing(jobs, read_failures(caller.config_as_of(False, _REQUEST_SECONDS)), started_at)
+            config = caller.config_as_of(False, _REQUEST_SECONDS)
+            listing = Listing(jobs, read_failures(config), started_at, read_cancelled_runs(config))
             listing.rows  # noqa: B018 (encode the rows on this thread, and count the time)
             self.listing, self._failure = listing, ""
         except CoordError as error:

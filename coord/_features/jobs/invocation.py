@@ -21,6 +21,7 @@ from coord._features.calls.transfer_warning import warn_if_cut_short
 from coord._features.jobs import rules
 from coord._features.jobs.admission import Admission
 from coord._features.jobs.cut_off import REPORTED_RUNS
+from coord._features.jobs.inner_locks import InnerLockReport
 from coord._features.jobs.key_history import KeyHistory
 from coord._features.jobs.recorder import NO_RETRY, RunRecorder, record_cancellation
 from coord._features.jobs.records import BUSY, DONE, FAILED, GIVEN_UP, RAN, RUNNING
@@ -341,7 +342,11 @@ class JobInvocation:
             self.on_cancel()
             self._on_revocation()
 
+    def _report_inner_locks(self) -> None:
+        InnerLockReport(self._caller, self._store.loop, self._period, self.holds.losses).start()
+
     def _on_revocation(self) -> None:
+        self._report_inner_locks()
         _log.warning(
             "Job %s was cancelled in %s. This was attempt %d, which took %.3f s. %s",
             *(self._shown_name, self._period.label, self._attempt, self._seconds(), self._outlook()),
@@ -375,6 +380,7 @@ class JobInvocation:
                 stack=stack,
             )
             self.holds.revoke()
+            self._report_inner_locks()
             self._record_cancellation(failure)
         finally:
             self.holds.release_in_background()

@@ -36,7 +36,7 @@ from coord._features.locks.hold import check_granted, leave
 from coord._features.locks.hold_state import Phase, request_of, state_of
 from coord._features.locks.lost_waits import guarded
 from coord._features.running import lost_terms
-from coord._features.running.recording import record_loss, record_skip
+from coord._features.running.recording import record_loss, record_request, record_skip
 from coord._features.signatures import Decorator
 from coord._features.usage import guesses, misuse
 from coord._features.usage.arguments import FOREVER, check_name, check_number, check_ttl, timeout_seconds
@@ -529,6 +529,7 @@ class Acquisition:
                 closing.check_acquire(lock._caller, lock.name)
             waiter = new_waiter(loop)
             hold = self.hold = lock._new_hold(loop, waiter.done, self._waits)
+            record_request(state_of(hold))
             if lock._is_optional:
                 request_of(hold).is_optional = True
             lock._occupy(hold, self._user, self._in_block)

@@ -57,6 +57,13 @@ def record_guard(guard: object, *, has_passed: bool) -> None:
         run.guards[id(guard)] = has_passed
 
 
+def record_request(hold: WorkHold) -> None:
+    """Record that the enclosing runs have requested a lock. See `coord._features.jobs.inner_locks`."""
+    for work in enclosing_works():
+        if work.run is not None:
+            work.run.record_request(hold)
+
+
 def record_watching() -> None:
     """Record that the caller has an event or a callback for the loss of a hold, which other threads may act on."""
     if (run := current_run()) is not None:

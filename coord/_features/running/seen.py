@@ -8,7 +8,8 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
+from weakref import WeakKeyDictionary
 
 from coord._client.lease import Lease
 from coord._features.running.consequences import JOB, Seen
@@ -18,6 +19,16 @@ if TYPE_CHECKING:
 
 #: Returns increasing numbers, which order the ends of terms and the starts of runs across coordinators.
 next_moment: Callable[[], int] = partial(next, itertools.count())
+
+
+class _Hold(Protocol):
+    name: str
+
+    @property
+    def was_granted(self) -> bool: ...
+
+    @property
+    def has_ended(self) -> bool: ...
 
 
 class HoldLosses:
@@ -50,6 +61,17 @@ class RunLosses:
         self.guards: dict[int, bool | None] = {}
         # A function that takes a `hold` argument may learn of the end of its session from a rejected token.
         self._seen = {Seen.WATCHER} if takes_hold else set()
+        #: A set of the holds that the function has requested. A WeakSet cannot be read while another thread adds one.
+        self._holds: WeakKeyDictionary[_Hold, None] = WeakKeyDictionary()
+
+    def record_request(self, hold: _Hold) -> None:
+        if not self.has_returned:
+            self._holds[hold] = None
+
+    def open_holds(self) -> list[_Hold]:
+        """Return the holds that the function has acquired, and that have not ended."""
+        holds = filter(None, (reference() for reference in self._holds.keyrefs()))
+        return [hold for hold in holds if hold.was_granted and not hold.has_ended]
 
     def record_loss(self) -> None:
         if not self.has_returned:

@@ -15,7 +15,9 @@ from coord._features.calls.caller import caller_of
 from coord._features.jobs.batching import Batcher
 from coord._features.jobs.check import STUCK_MAX
 from coord._features.jobs.listing import find_job
+from coord._features.jobs.operations import cancel
 from coord._features.jobs.store import CoordinatorStore
+from coord._records.cancelled_run import CANCELLED_RUNS
 from support.waiting import MAX_WAIT, until
 
 
@@ -62,6 +64,36 @@ def test_an_async_run_is_cancelled_and_its_stack_is_recorded(tmp_path, kind):
             await asyncio.wait_for(cancelled.wait(), MAX_WAIT)
             assert "in hanging" in first_attempt(here.sync).traceback
 
+    asyncio.run(main())
+
+
+def test_the_thread_of_a_cancelled_async_run_is_listed_while_it_holds_a_lock(tmp_path):
+    async def main():
+        async with coord.aio.open(data_dir=tmp_path, registry=None) as here:
+
+            @here.sync.locked("inner")
+            def hang():
+                hanging.set()
+                release.wait(3 * MAX_WAIT)
+
+            @here.once("job", key="k")
+            async def job():
+                await here.lock("kept").acquire()
+                await asyncio.to_thread(hang)
+
+            def cancel_and_follow():
+                try:
+                    assert hanging.wait(MAX_WAIT)
+                    cancel(CoordinatorStore(caller_of(here.sync)), "job", "an operator")
+                    until(lambda: "still holds lock 'inner' in" in here.sync.health().report())
+                finally:
+                    release.set()
+                until(lambda: not here.sync.config.keys(CANCELLED_RUNS))
+
+            results = await asyncio.gather(job(), asyncio.to_thread(cancel_and_follow), return_exceptions=True)
+            assert isinstance(results[0], coord.LockLost) and results[1] is None
+
+    hanging, release = threading.Event(), threading.Event()
     asyncio.run(main())
 
 

@@ -12,9 +12,15 @@ if TYPE_CHECKING:
     from coord._backends.postgres.direct import Database
     from coord._backends.settings import Settings
 
+#: A dropped schema looks like a first installation, for which the remedy would replace the data with an empty group.
+RESTORE_FIRST = (
+    "If the application has used this database before, restore the schema coord from a database backup, or run "
+    "`coord snapshot restore FILE`. Do that before any process starts, because it would start an empty group."
+)
+
 
 class NoSchema(CommandError):
-    """The login works, but coord has never used the database."""
+    """The login works, but coord has never used the database, or its schema was dropped."""
 
     may_create = True
 
@@ -44,7 +50,8 @@ def open_database(settings: Settings, *, may_install: bool = False, timeout: flo
         if missing.obstacle:
             raise Unavailable(missing.obstacle) from None
         absent = NoSchema(
-            f"{address.shown} has no schema coord. The first process that connects creates it. Check the URL."
+            f"{address.shown} has no schema coord. {RESTORE_FIRST} Otherwise, check the URL, or start the application, "
+            "which creates the schema."
         )
         absent.may_create = missing.may_create
         raise absent from None

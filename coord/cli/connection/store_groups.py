@@ -23,7 +23,7 @@ from coord._consensus.storage.directory import StoredIdentity
 from coord._features.coordinator import backend_of
 from coord._features.jobs.records import timestamp
 from coord._platform.clock import clock
-from coord.cli.connection.database import NoSchema, open_database
+from coord.cli.connection.database import RESTORE_FIRST, NoSchema, open_database
 from coord.cli.connection.in_process import InProcessConnection, start_client, start_seconds
 from coord.cli.output import complain
 from coord.errors import CoordError, Unavailable
@@ -89,6 +89,8 @@ def _open(settings: Settings, timeout: float | None, *, with_state: bool = True)
     if settings.group in groups:
         return connection, ""
     advice = f"To use another, pass --group NAME. {listed_groups(groups)}"
+    if settings.store == "PostgreSQL" and not groups:
+        advice += f" {RESTORE_FIRST}"
     return connection, f"There is no group {settings.group!r} in {settings.store}. {advice}"
 
 

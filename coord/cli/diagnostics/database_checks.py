@@ -11,7 +11,7 @@ from coord._backends.settings import Settings
 from coord._features.jobs.records import timestamp
 from coord._member.epoch import CLOCK_SKEW
 from coord.cli.cluster.database_status import notices, summarize, with_problems
-from coord.cli.connection.database import NoSchema, no_group, open_database
+from coord.cli.connection.database import RESTORE_FIRST, NoSchema, no_group, open_database
 from coord.cli.diagnostics.checks import ERROR, PASSED, WARNING, Finding, warn_unless
 from coord.cli.diagnostics.problem_findings import problem_findings
 from coord.errors import CoordError
@@ -30,12 +30,13 @@ def findings(settings: Settings) -> Iterator[Finding]:
             yield from _check_server(database)
             yield from _check_group(database)
     except NoSchema as missing:
-        found = "the login works, but the schema coord does not exist yet"
+        found = "the login works, but the schema coord is missing"
         if missing.may_create:
             found += ", so nothing else was checked"
-            yield Finding("database", WARNING, found, _WHY_DATABASE, "Start the application, which creates it.")
+            fix = f"{RESTORE_FIRST} Otherwise, start the application, which creates the schema."
+            yield Finding("database", WARNING, found, _WHY_DATABASE, fix)
         else:
-            fix = "Run the SQL from `coord schema --role ROLE` as the database's owner."
+            fix = f"{RESTORE_FIRST} Otherwise, run the SQL from `coord schema --role ROLE` as the database's owner."
             yield Finding("database", ERROR, f"{found}, and the role may not create it", _WHY_DATABASE, fix)
     except CoordError as error:
         yield Finding("database", ERROR, str(error), _WHY_DATABASE, "Check the URL, the role and the server's log.")

@@ -120,10 +120,19 @@ def test_doctor_does_not_create_the_schema(postgres, empty_database):
     assert (code, found["database"]["mark"]) == (1, "wrong")
 
 
+def test_commands_offer_a_restore_if_the_schema_is_missing(postgres, empty_database):
+    at = "--endpoints", f"postgresql://root@127.0.0.1:{postgres.port}/{empty_database}"
+    advice = "restore the schema coord"
+    assert advice in error_line(1, "status", *at)
+    assert advice in run("ls", *at).stderr
+    assert advice in findings(*at)[1]["database"]["fix"]
+
+
 def test_doctor_fails_if_the_role_cannot_create_the_schema(postgres, empty_database):
     at = "--endpoints", f"postgresql://app@127.0.0.1:{postgres.port}/{empty_database}"
     code, found = findings(*at)
     assert code == 1 and "may not create it" in found["database"]["found"]
+    assert "restore the schema coord" in found["database"]["fix"]
     postgres.ask("CREATE SCHEMA coord AUTHORIZATION app", empty_database)
     assert findings(*at)[0] == 0
 

@@ -1,8 +1,9 @@
-"""The warning about a single-member group in a container."""
+"""The warning about a member in a container without a volume."""
 
 import pytest
 
 import coord
+from support.name_server import without_dns
 
 WARNING = "every job runs once per replica"
 
@@ -29,4 +30,16 @@ def test_a_group_with_seeds_does_not_warn(directory, caplog):
         here.config.put("key", 1, timeout=60)
         here.stop()
         here.start()
-        assert WARNING not in caplog.text
+        assert "persistent volume" not in caplog.text
+
+
+@pytest.mark.parametrize(("is_local", "variable", "warnings"), [(False, "", 1), (False, "1", 0), (True, "", 0)])
+def test_a_fixed_member_warns_unless_its_group_is_local(directory, monkeypatch, caplog, is_local, variable, warnings):
+    monkeypatch.setenv("COORD_SINGLE_MACHINE", variable)
+    without_dns(monkeypatch)
+    peers = {name: f"ipc://{directory}/{name}" if is_local else f"tcp://{name}.test:7400" for name in "bc"}
+    peers["a"] = f"ipc://{directory}/a"
+    node = coord.Node("a", bind=peers["a"], peers=peers, data_dir=directory / "data", registry=None)
+    node.start()
+    node.stop(0)
+    assert caplog.text.count("is not a persistent volume on Heroku") == warnings

@@ -327,13 +327,11 @@ def why_not_ready(replica: Replica) -> str:
         refusal = replica.refusals.reason or next(iter(replica.refusals.from_other_groups.values()), "")
         return f"this member knows of no leader; {refusal}" if refusal else "this member knows of no leader"
     age = replica.status.age(replica.now)
-    return (
-        ""
-        if age <= OLD_SECONDS
-        else f"the member's state is {age:.0f} s old"
-        if age < float("inf")
-        else "the member is catching up"
-    )
+    if age <= OLD_SECONDS:
+        return ""
+    if error := replica.status.leader_connection_error():
+        return f"the member is not up to date, because {error}"
+    return f"the member's state is {age:.0f} s old" if age < float("inf") else "the member is catching up"
 
 
 def _why_stuck(facts: GroupFacts | None) -> str:

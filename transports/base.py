@@ -33,6 +33,8 @@ DENIED = "denied"
 #: Several handshakes in a row ended without a reason. A wrong key for the peer and a faulty network both look like
 #: this, so it is not an authentication failure. `why` is a sentence about the peer.
 INTERRUPTED = "interrupted"
+#: The lookup of a disconnected peer's host name has finished. `why` is the error, or "" after a success.
+LOOKUP = "lookup"
 
 
 class PeerEvent(NamedTuple):

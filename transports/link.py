@@ -17,7 +17,7 @@ from coord._platform.logs import Log
 from coord._platform.polling import WRITABLE
 from coord.transports import nonblocking
 from coord.transports.address import Address, Target
-from coord.transports.base import DENIED, DOWN, GONE, INTERRUPTED, PAUSED, UP, PeerEvent
+from coord.transports.base import DENIED, DOWN, GONE, INTERRUPTED, LOOKUP, PAUSED, UP, PeerEvent
 from coord.transports.direct import DIRECT_MARKER, Connection
 from coord.transports.pause_check import PauseCheck
 from coord.transports.poller import Poller
@@ -160,14 +160,17 @@ class Link:
         self._failed_keys: set[bytes] = set()
         self._logged_why = ""
 
-    def take_targets(self, targets: list[Target]) -> None:
-        """Apply the result of a DNS lookup. `targets` is empty if the lookup failed.
+    def take_targets(self, targets: list[Target], reason: str) -> None:
+        """Apply the result of a DNS lookup. If the lookup failed, `targets` is empty, and `reason` explains why.
 
         If the link is not connected, try the next target.
         """
         self._schedule_lookup()
         if self.up:
             return
+        if not self.address.numeric:
+            error = "" if targets else f"the DNS name {self.address.host} does not resolve ({reason})"
+            self._services.report(PeerEvent(LOOKUP, self.peer, error))
         if not targets:
             # Keep the previous target, so that a DNS outage does not break a working address. A stale port file's port
             # may belong to another program by now.

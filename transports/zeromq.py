@@ -389,7 +389,7 @@ class ZeroMQTransport:
         for link in list(self._links.values()):
             if link.address != address:
                 continue
-            link.take_targets(targets)
+            link.take_targets(targets, reason)
             if not targets and reason:
                 self._log_unreachable(link.peer, f"{address.text}: {reason}. Retrying.")
 

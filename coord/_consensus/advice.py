@@ -30,6 +30,15 @@ _RESTORE = (
 )
 _EMPTY = "Stop the application on the host of {name}, and move its data directory away."
 _JOIN = "COORD_JOIN=1 (join=True for coord.open and coord.Node)"
+#: For an intact member of a fixed group whose majority has lost its data. The backup comes first, because this member's
+#: directory may lack a volume too.
+HOW_TO_RECOVER = (
+    "Run `coord snapshot save FILE --local -d DIR` here, and copy the file to another machine. Stop the application on "
+    "all hosts, but keep this data directory. Run `coord recover --force-new-cluster -d DIR` here, and start the "
+    f"application here. On each other host, move the data directory away, start the application with {_JOIN}, and run "
+    "`coord member add NAME ADDRESS` here. If several hosts have data, or the stop would delete this directory, follow "
+    "docs/operations/recovery.md instead, which also explains how to restore the backup."
+)
 _REPLACE = {
     Deployment.SINGLE: (
         f"No other member has the data. {_RESTORE} If you have no backup, omit the restore to start with no data."

@@ -222,9 +222,6 @@ class Assessments:
         return progress.state == SNAPSHOT or not progress.match or progress.match < needed
 
     def _why_silent(self, name: str) -> str:
-        replica = self._replica
         if name in self._peer_monitor.denied:
             return WRONG_KEY
-        # A rejected member introduces itself again after each election timeout.
-        is_rejected = replica.now - replica.rejected_at(name) < 3 * replica.options.election_timeout[1]
-        return WRONG_DATA if is_rejected else SILENT
+        return SILENT if self._replica.rejected_incarnation(name) is None else WRONG_DATA

@@ -165,7 +165,8 @@ class Bootstrap:
             election.schedule_first_election(core)
 
     def _objection(self, address: str) -> str:
-        return self._objections.get(address) or self._peer_monitor.denied.get(UNNAMED_PREFIX + address, "no answer")
+        errors = self._peer_monitor.connection_errors()
+        return self._objections.get(address) or errors.get(UNNAMED_PREFIX + address, "no answer")
 
     def _check_chosen(self, sender: Identity, record: BootstrapRecord) -> None:
         if record.initial_members is not None and record.initial_members.group_number == sender.group_number:

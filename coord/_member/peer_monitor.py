@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterable, Mapping
 
 from coord._consensus.raft.roles import FOLLOWER
 from coord._member.state import ReplicaState
-from coord.transports.base import DENIED, DOWN, GONE, INTERRUPTED, PAUSED, UP, PeerEvent
+from coord.transports.base import DENIED, DOWN, GONE, INTERRUPTED, LOOKUP, PAUSED, UP, PeerEvent
 
 #: The silence that triggers a check, and the check's timeout. Both are fractions of the minimum election timeout, which
 #: reflects the pauses that members are expected to have. A single late heartbeat does not trigger a check.
@@ -44,14 +44,21 @@ class PeerMonitor:
         self.connected: set[str] = set()
         #: Why there is no connection to a member, if either side does not trust the other's CURVE key.
         self.denied: dict[str, str] = {}
+        self._lookup_errors: dict[str, str] = {}
         self._addresses: Mapping[str, str] = {}
+
+    def connection_errors(self) -> dict[str, str]:
+        """Return why there is no connection, for each peer where that is known. Any thread may call this."""
+        return {peer: why for peer, why in self._lookup_errors.copy().items() if why} | self.denied.copy()
 
     def set_peers(self, addresses: Mapping[str, str]) -> None:
         """Pass the new peer addresses to the transport, and mark removed or moved peers as disconnected.
 
         `Transport.set_peers` closes these connections without reporting an event.
         """
-        self.connected = {peer for peer in self.connected if addresses.get(peer) == self._addresses.get(peer)}
+        unchanged = {peer for peer, address in addresses.items() if address == self._addresses.get(peer)}
+        self.connected = self.connected & unchanged
+        self._lookup_errors = {peer: why for peer, why in self._lookup_errors.items() if peer in unchanged}
         self.denied = {peer: why for peer, why in self.denied.items() if peer in addresses}
         self._addresses = addresses
         self._set_peers(addresses)
@@ -63,6 +70,9 @@ class PeerMonitor:
             if event.kind == UP:
                 self.connected.add(event.peer)
                 self.denied.pop(event.peer, None)
+                self._lookup_errors.pop(event.peer, None)
+            elif event.kind == LOOKUP:
+                self._lookup_errors[event.peer] = event.why
             elif event.kind == DOWN:
                 self.connected.discard(event.peer)
             elif event.kind == GONE:

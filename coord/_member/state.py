@@ -156,9 +156,11 @@ class ReplicaState(EngineBase):
             self._unknown_peers.clear()
         self._unknown_peers[sender.name] = sender.incarnation, self.route, self.now
 
-    def rejected_at(self, name: str) -> float:
-        """Return when an unrecognized sender last used this name, or minus infinity."""
-        return self._unknown_peers.get(name, _NO_PEER)[2]
+    def rejected_incarnation(self, name: str) -> int | None:
+        """Return the incarnation of an unrecognized sender that keeps using this name. Any thread may call this."""
+        incarnation, _, rejected_at = self._unknown_peers.get(name, _NO_PEER)
+        # A rejected member introduces itself again after each election timeout.
+        return incarnation if self.now - rejected_at < 3 * self.options.election_timeout[1] else None
 
     def _recipient_of(self, name: str) -> int:
         """Return the incarnation to which a rejection for `name` should be addressed.

@@ -170,6 +170,7 @@ class ReplicaStatus:
         """Return the error for a read that timed out while `is_loading` was true."""
         core = self._replica.core
         why = "it is still catching up with its leader" if core.leader else self.why_no_leader()
+        why = self.leader_connection_error() or why
         return Unavailable(
             f"Member {core.name!r} has no data yet: {self._refusals.reason or why}. Nothing was read. Retry, or "
             "call wait_ready() first.",
@@ -181,13 +182,35 @@ class ReplicaStatus:
         if why := self._discovery.why():
             return why
         refusals = self._refusals.from_other_groups.copy()
-        reasons = [*self._denials()[:1], *list(refusals.values())[:1]]
-        if silent := [name for name in self._unresponsive_members() if name not in refusals]:
+        failures = self._denials() or _describe(self._peer_monitor.connection_errors())
+        reasons = [*failures[:1], *list(refusals.values())[:1]]
+        if refused := self._refused_members():
+            reasons.insert(0, f"it refuses {', '.join(refused)} because of a new or replaced data directory")
+        if silent := [name for name in self._unresponsive_members() if name not in (*refusals, *refused)]:
             reasons.insert(0, f"there is no response from {', '.join(silent)}")
         reports = self.survey.recent_reports()
         if serving := [name for name in reports if reports[name].serves_writes]:
             reasons.append(f"the group works according to {', '.join(sorted(serving))}")
         return "; ".join(reasons) or "an election is in progress"
+
+    def leader_connection_error(self) -> str:
+        """Return why this member cannot connect to the leader that it follows, or "". Any thread may call this."""
+        leader = self._replica.core.leader or ""
+        error = self._peer_monitor.connection_errors().get(leader)
+        return f"it cannot connect to its leader {leader}: {error}" if error else ""
+
+    def _refused_members(self) -> list[str]:
+        """Return the members that are running, but with a data directory that this member does not accept."""
+        core = self._replica.core
+        senders = {name: self._replica.rejected_incarnation(name) for name in self.silent_members()}
+        return [
+            name
+            for name, incarnation in senders.items()
+            # A sender with the right directory is rejected too if its release is too old.
+            if incarnation is not None
+            and not core.membership.has(name, incarnation)
+            and core.provisional_senders.get(name) != incarnation
+        ]
 
     def _unresponsive_members(self) -> list[str]:
         """Return the silent members that this member has tried to reach, by connecting or by asking for a vote."""
@@ -206,7 +229,7 @@ class ReplicaStatus:
         return is_current and self.has_leader() and not replica.has_disk_fault
 
     def _denials(self) -> list[str]:
-        return [f"cannot connect to {peer}: {reason}" for peer, reason in self._peer_monitor.denied.copy().items()]
+        return _describe(self._peer_monitor.denied.copy())
 
     def facts(self) -> GroupFacts:
         """Return this member's knowledge of the members and the quorum. Any thread may call this."""
@@ -217,6 +240,7 @@ class ReplicaStatus:
         trusted = [name for name in core.voters if name not in self._peer_monitor.denied]
         is_distrusted = leader is None and failure_tolerance([core.voters], trusted) < 0
         survey = self.survey.facts()
+        errors = self._peer_monitor.connection_errors()
         is_spare = self._discovery.spare
         # A spare hears nothing of an election, so it allows for one.
         is_leader_overdue = replica.now - self._discovery.leader_seen_at > 3 * replica.options.election_timeout[1]
@@ -238,6 +262,8 @@ class ReplicaStatus:
             has_lost_group=is_spare and is_leader_overdue,
             is_catching_up=self.age(replica.now) == math.inf and not core.lone,
             missing_files=list(replica.missing_files),
+            disconnected={one: errors.get(one, "") for one in core.others if one not in self._peer_monitor.connected},
+            refused_members=[] if leader else self._refused_members(),
         )
 
     def poll_facts(self) -> GroupFacts:
@@ -255,3 +281,7 @@ class ReplicaStatus:
             tolerance = min(tolerance, 1 + tolerance_in_election(core.quorums, answered.keys() - {core.leader}, cuts))
         conditions = {one.name: one.condition for one in assessment.members}
         return LeaderFacts(tolerance=tolerance, conditions=conditions, answered=answered)
+
+
+def _describe(connection_errors: dict[str, str]) -> list[str]:
+    return [f"cannot connect to {peer}: {error}" for peer, error in connection_errors.items()]

@@ -74,6 +74,8 @@ class Facts:
         if not (members.has_leader if isinstance(members, OldMember) else members["leader"]):
             return "This host has no contact with a leader."
         is_behind = isinstance(members, dict) and (members["is_outdated"] or members.get("is_catching_up"))
+        if is_behind and isinstance(members, dict) and members.get("disconnected", {}).get(members["leader"] or ""):
+            return "This host cannot connect to its leader."
         return "This host is behind its leader." if is_behind else ""
 
 

@@ -63,6 +63,10 @@ class _LaterFacts(TypedDict, total=False):
     is_catching_up: bool
     #: The first few files that this member's next start needs and would not find. Members of 0.8.0 do not report it.
     missing_files: list[str]
+    #: By member to which this member has no connection: the error, or "" if none is known. Added after 0.9.0.
+    disconnected: dict[str, str]
+    #: The members whose data directories this member refuses, while it has no leader. Added after 0.9.0.
+    refused_members: list[str]
 
 
 class GroupFacts(_LaterFacts):

@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from coord._consensus.advice import (
+    HOW_TO_RECOVER,
     Deployment,
     deployment_of,
     how_to_change_group,
     how_to_replace_data,
     how_to_rescue_data,
 )
+from coord._consensus.raft.quorum import majority
 from coord._consensus.wire.peer_messages import BEHIND, DISK, HEALTHY, SILENT, WRONG_DATA, WRONG_KEY
 from coord._reporting.group_facts import GroupFacts, LeaderFacts
 from coord._reporting.problem_kinds import CRITICAL, HOST, NOTICE, WARNING, Problem, Subject
@@ -54,6 +56,11 @@ _LOST_MAJORITY = (
     "Check the other hosts, which may still have a quorum. Start any stopped host, or repair the "
     "network. Use `coord recover` only after you have verified that a majority is stopped and will never return."
 )
+_LOST_DATA = (
+    "If a majority has lost its data, run `coord status` on a host that still has its data, and recover the group "
+    "there. If no host has it, stop the application on all hosts, move their data directories away, restore a backup "
+    "as in docs/operations/recovery.md, and start them. Without the restore, they start an empty group."
+)
 
 
 def member_problems(group: str, facts: GroupFacts) -> Iterator[Problem]:
@@ -96,14 +103,27 @@ def _of_this_member(group: str, facts: GroupFacts) -> Iterator[Problem]:
     if assessment is not None:
         yield from _reported_by_leader(group, assessment, facts)
         return
-    if facts["leader"] is None:
-        yield _without_leader(group, facts)
-    else:
-        text = f"Leader {facts['leader']} has not reported on the members, so their health is unknown here."
-        remedy = "If the leader runs coord 0.5.0 or earlier, finish the upgrade. Otherwise, retry in a few seconds."
-        yield Problem("unknown", Subject("group", group), text, remedy, NOTICE, HOST)
+    leader = facts["leader"]
+    yield _without_leader(group, facts) if leader is None else _without_assessment(group, leader, facts)
     if facts["has_disk_fault"]:
         yield _of_member(facts["member"], DISK, facts)._replace(scope=HOST)
+
+
+def _without_assessment(group: str, leader: str, facts: GroupFacts) -> Problem:
+    name = facts["member"]
+    disconnected = facts.get("disconnected", {})
+    if error := disconnected.get(leader):
+        text = f"Member {name!r} follows leader {leader}, but cannot connect to it: {error}."
+        remedy = "Check this host's DNS and keys, and the leader's address. The member keeps trying to connect."
+        return Problem("link", Subject("member", name), text, remedy, CRITICAL, HOST)
+    if leader in disconnected:
+        # Without an error, the connection may be about to succeed, as after every start.
+        text = f"Member {name!r} has no connection to leader {leader}, so the members' health is unknown here."
+        remedy = "If this lasts, check the leader's address, DNS and the firewalls between this host and the leader's."
+    else:
+        text = f"Leader {leader} has not reported on the members, so their health is unknown here."
+        remedy = "If the leader runs coord 0.5.0 or earlier, finish the upgrade. Otherwise, retry in a few seconds."
+    return Problem("unknown", Subject("group", group), text, remedy, NOTICE, HOST)
 
 
 def why_no_commit(facts: GroupFacts) -> str:
@@ -172,6 +192,8 @@ def _of_member(name: str, condition: str, facts: GroupFacts) -> Problem:
         remedy = _ELASTIC_REMEDY
     remedy = remedy.format(name=name, replace=how_to_replace_data(_deployment_of(name, facts), name))
     problem = Problem(kind, Subject("member", name), _fault(name, condition), remedy)
+    if condition == SILENT and (error := facts.get("disconnected", {}).get(name)):
+        return problem._replace(text=f"{problem.text} This host cannot connect to it: {error}.")
     if condition == BEHIND:
         return problem._replace(text=f"{problem.text} {_progress_of(name, facts)}".strip(), severity=NOTICE)
     return problem
@@ -193,6 +215,9 @@ def _without_leader(group: str, facts: GroupFacts) -> Problem:
         # After `coord recover`, the refusal has its own remedy, and the original directory would not help.
         has_remedy = facts["refusal"].endswith(how_to_change_group(is_elastic=facts["is_elastic"]))
         remedy = "" if has_remedy else _of_member(name, WRONG_DATA, facts).remedy
+        has_quorum = "survey" in facts and facts["survey"]["fallbacks"]
+        if remedy and not has_quorum and _deployment_of(name, facts) is Deployment.FIXED:
+            remedy += f" That needs a leader. {_LOST_DATA}"
         return Problem("refused", Subject("member", name), text, remedy, CRITICAL, HOST)
     if "survey" in facts and facts["survey"]["is_duplicate"]:
         text = f"Another process also runs as member {name!r}, with a copy of this data directory."
@@ -203,11 +228,21 @@ def _without_leader(group: str, facts: GroupFacts) -> Problem:
         return Problem(
             "refused", Subject("member", name), text, _of_member(name, WRONG_KEY, facts).remedy, CRITICAL, HOST
         )
+    refused = facts.get("refused_members", [])
     if not facts["has_joined"]:
         remedy = "For a new group, start the other members with the same settings, and check the network."
+    elif refused and not facts["is_elastic"] and _lacks_quorum_without(refused, facts):
+        remedy = (
+            f"Restart {', '.join(refused)} with the original data. If that is lost, and no other host has a leader, "
+            f"only a recovery helps. {HOW_TO_RECOVER}"
+        )
     elif facts["lacks_majority"]:
         remedy = _LOST_MAJORITY
     else:
         remedy = "If this lasts, check every host for a slow disk, a high load and a slow network."
     text = f"Member {name!r} has no known leader; {facts['why_no_leader']}."
     return Problem("quorum", Subject("group", group), text, remedy, CRITICAL, HOST)
+
+
+def _lacks_quorum_without(names: Sequence[str], facts: GroupFacts) -> bool:
+    return any(len(set(voters).difference(names)) < majority(len(voters)) for voters in facts["quorums"])

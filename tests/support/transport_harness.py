@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from coord.transports.base import Transport
+from coord.transports.base import LOOKUP, Transport
 from coord.transports.memory import MemoryNetwork, MemoryTransport
 from coord.transports.zeromq import ZeroMQTransport
 from support.checkout import TESTS
@@ -24,11 +24,15 @@ class Member:
         self.transport = transport
         self.frames: list[bytes] = []
         self.events: list[tuple[str, str]] = []
+        #: The error of each DNS lookup, or "".
+        self.lookups: list[str] = []
 
     def iterate(self, timeout: float = 0.005, limit: int = 64) -> None:
         self.transport.poll(timeout)
         self.frames += [frame for _, frame in self.transport.receive(limit)]
-        self.events += [(event.kind, event.peer) for event in self.transport.events()]
+        events = self.transport.events()
+        self.events += [(event.kind, event.peer) for event in events if event.kind != LOOKUP]
+        self.lookups += [event.why for event in events if event.kind == LOOKUP]
 
     def kinds(self, peer: str) -> list[str]:
         return [kind for kind, about in self.events if about == peer]

@@ -42,7 +42,7 @@ from coord._platform.logs import Log
 from coord._platform.processes import ProcessIdentity
 from coord._platform.threads import AtomicMax
 from coord.options import Options
-from coord.transports.base import DENIED, DOWN, GONE, INTERRUPTED, PeerEvent
+from coord.transports.base import DENIED, DOWN, GONE, INTERRUPTED, LOOKUP, PeerEvent
 
 _log = Log("coord.net")
 
@@ -221,6 +221,9 @@ class MemberConnection:
 
     def on_down(self, event: PeerEvent) -> None:
         """Handle a transport connection that ended or could not be made."""
+        if event.kind == LOOKUP:
+            self.selector.record_lookup(event.peer, event.why)
+            return
         address, why = event.peer, event.why or _WHY[event.kind]
         if event.kind == DENIED:
             self.denied.add(address)

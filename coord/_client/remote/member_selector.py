@@ -80,6 +80,8 @@ class MemberSelector:
         self._unhealthy_name = ""
         #: The reason for the last failed attempt or disconnection, by address.
         self.why: dict[str, str] = {}
+        #: By address: the error of the last lookup of its host name, or "".
+        self._lookup_errors: dict[str, str] = {}
         #: Addresses being dialled: when to send Hello next, and when to give up.
         self.dialled: dict[str, list[float]] = {}
         #: Every address has been tried since the client was last attached, and no member responded with Welcome.
@@ -119,6 +121,7 @@ class MemberSelector:
         if self._round is None:
             # Members come and go, so forget the addresses that are no longer known.
             self.why = {address: self.why[address] for address in self.addresses() if address in self.why}
+            self._lookup_errors = {one: why for one, why in self._lookup_errors.items() if one in self.why}
             self._round = deque(self._ordered())
         if self._round:
             address = self._round.popleft()
@@ -149,6 +152,10 @@ class MemberSelector:
         elif not self.dialled:
             self.round_failed = self.attached_address is None
             self._wait(now)
+
+    def record_lookup(self, address: str, error: str) -> None:
+        """Record a lookup's result for `report`. The attempt continues, because the transport repeats the lookup."""
+        self._lookup_errors[address] = error
 
     def declined(self, address: str, message: Declined, now: float) -> None:
         """Record that the host at `address` declined this client.
@@ -254,6 +261,7 @@ class MemberSelector:
     def report(self) -> str:
         """List the addresses and why each one failed, for use in error messages."""
         why = dict.fromkeys(self.dialled, NO_ANSWER) | self.why
+        why |= {address: error for address, error in self._lookup_errors.copy().items() if error}
         parts = [f"{address}: {why.get(address, 'not tried yet')}" for address in self.addresses()]
         if self._dns is not None and len(parts) > _REPORTED_MAX:
             parts[_REPORTED_MAX:] = [f"and {len(parts) - _REPORTED_MAX} more"]

@@ -194,6 +194,8 @@ def test_an_unknown_name_is_retried(
     dns.known["b.example"] = ["127.0.0.1"]
     until(lambda: a.kinds("b") == ["up"], a, b)
     assert [record.getMessage().partition(":")[0] for record in caplog.records] == ["cannot reach peer b yet"]
+    assert a.lookups[0].startswith("the DNS name b.example does not resolve") and "not known" in a.lookups[0]
+    assert a.lookups[-1] == ""
 
 
 def test_an_interface_that_is_not_there_is_waited_for(

@@ -451,12 +451,17 @@ const TABLES = {
     ],
   },
   sessions: {
-    title: "Workers", count: "session_count", inNav: true, columns: ["Worker", "Serves", "Locks", "Ephemeral keys", "Session TTL"],
+    title: "Workers", count: "session_count", inNav: true,
+    columns: ["Worker", "Serves", "Locks held", "Locks awaited", "Ephemeral keys", "Session TTL"],
     isInternal: (session, report) => isMember(session, report) && !session.requests && !session.keys,
     cells: (session, report) => [
       h("span", {}, session.owner, isMember(session, report) && h("small", {}, "member of the group")),
       session.serves?.map(work => servedText(work, session, report)).join("\n"),
-      String(session.requests), String(session.keys), duration(session.ttl),
+      // A member of 0.9.0 or earlier reports only the sum.
+      ...[session.locks_held, session.locks_awaited].map(
+        count => String(count ?? (session.requests && `up to ${session.requests}`)),
+      ),
+      String(session.keys), duration(session.ttl),
     ],
   },
   transactions: {

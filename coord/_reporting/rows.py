@@ -50,8 +50,18 @@ class TimeoutsRow(TypedDict):
     last: float
 
 
+class CycleRow(TypedDict):
+    """The first few of the sessions that wait for each other's locks, and the first few of those locks."""
+
+    owners: list[str]
+    owner_count: int
+    locks: list[str]
+    lock_count: int
+
+
 class _OptionalLockFields(TypedDict, total=False):
     timeouts: TimeoutsRow
+    cycle: CycleRow
 
 
 class LockRow(_OptionalLockFields):

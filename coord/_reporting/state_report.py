@@ -18,13 +18,14 @@ from coord._records.command_holder import command_fields
 from coord._records.job_pause import active_pauses
 from coord._records.job_record import RUNNING
 from coord._records.job_summary import JobSummary
-from coord._records.names import ELECTION, election_of_lock, is_shard_lock
+from coord._records.names import ELECTION, NameKind, election_of_lock, is_shard_lock, parse_lock
 from coord._records.shard_summary import ShardSummary
 from coord._reporting.facts import Facts, report_fields
 from coord._reporting.indexed_state import IndexedState
 from coord._reporting.job_index import job_summaries
+from coord._reporting.lock_cycles import lock_cycles
 from coord._reporting.quota_rows import scarce_quotas
-from coord._reporting.rows import HolderRow, LockRow, Rows, ShardSetRow, TimeoutsRow, WaiterRow
+from coord._reporting.rows import CycleRow, HolderRow, LockRow, Rows, ShardSetRow, TimeoutsRow, WaiterRow
 from coord._reporting.sessions import session_rows
 
 #: Maximum rows of each kind, and maximum holders and waiters shown for one lock.
@@ -55,9 +56,12 @@ def lock_facts(every: Sequence[LockView], now: int, unscanned: int = 0) -> Facts
     plain = [lock for lock in locks if not lock.name.startswith(ELECTION)]
     # The longest waits come first, so that they are never left out.
     plain.sort(key=LockView.awaited_since)
+    # A standby's wait for an election and a run's wait for a slot are normal, so they close no cycle.
+    awaited = (lock for lock in plain if lock.queue and parse_lock(lock.name).kind is not NameKind.SLOTS)
+    cycles = lock_cycles((lock.name, lock.holders, lock.queue) for lock in awaited)
     return Facts(
         elections=Rows([_lock(lock, now) for lock in elections[:ROWS_MAX]], len(elections)),
-        locks=Rows([_lock(lock, now) for lock in plain[:ROWS_MAX]], unscanned + len(plain)),
+        locks=Rows([_lock(lock, now, cycles.get(lock.name)) for lock in plain[:ROWS_MAX]], unscanned + len(plain)),
     )
 
 
@@ -139,11 +143,18 @@ def _shard_set(summary: ShardSummary) -> ShardSetRow:
 
 
 def _session(session: SessionRow) -> dict[str, Any]:
-    requests, serves = len(session.locks) + session.waiting, session.serves[:REQUESTS_MAX]
-    return {"owner": session.owner, "ttl": session.ttl, "requests": requests, "keys": session.keys, "serves": serves}
+    return {
+        "owner": session.owner,
+        "ttl": session.ttl,
+        "requests": len(session.locks) + session.waiting,
+        "locks_held": len(session.locks),
+        "locks_awaited": session.waiting,
+        "keys": session.keys,
+        "serves": session.serves[:REQUESTS_MAX],
+    }
 
 
-def _lock(lock: LockView, now: int) -> LockRow:
+def _lock(lock: LockView, now: int, cycle: CycleRow | None = None) -> LockRow:
     """Return the row for a lock. `now` is the cluster time."""
     row: LockRow = {
         "name": election_of_lock(lock.name),
@@ -155,6 +166,8 @@ def _lock(lock: LockView, now: int) -> LockRow:
     }
     if lock.timeouts:
         row["timeouts"] = _timeouts(lock.timeouts, now)
+    if cycle:
+        row["cycle"] = cycle
     return row
 
 

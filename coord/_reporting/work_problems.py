@@ -85,7 +85,19 @@ def _of_lock(lock: LockRow) -> Problem | None:
     remedy = "If the holder hangs, restart its process or use `coord lock release`."
     if any("command" in holder for holder in lock["holders"][:3]):
         remedy = "If the command hangs or was forgotten, stop it on its host or use `coord lock release`."
+    if cycle := lock.get("cycle"):
+        owners = _listed(cycle["owners"], cycle["owner_count"])
+        locks = _listed([repr(name) for name in cycle["locks"]], cycle["lock_count"])
+        remedy = (
+            f"{owners} wait for each other's locks: {locks}. If they stay blocked, restart one of these processes. "
+            "To prevent this, take the locks in the same order everywhere."
+        )
     return Problem("lock wait", Subject("lock", lock["name"]), text, remedy)
+
+
+def _listed(names: list[str], total: int) -> str:
+    *first, last = names if total == len(names) else [*names, f"{total - len(names)} more"]
+    return f"{', '.join(first)} and {last}"
 
 
 def _keep_timing_out(timeouts: TimeoutsRow) -> bool:

@@ -52,5 +52,10 @@ def test_only_waiting_for_a_lock_is_a_problem(here, connect, monkeypatch):
         until(lambda: [one["queue_count"] for one in viewer.get("report.json").get("elections", ())] == [1])
         text = viewer.await_problems(("lock wait", "printer/1"))["problems"][0]["text"]
         assert text.startswith("other has waited") and here.name in text
+        if "sessions" in (report := viewer.get("report.json")):  # etcd lists none
+            counts = {
+                row["owner"]: (row["locks_held"], row["locks_awaited"], row["requests"]) for row in report["sessions"]
+            }
+            assert (counts[here.name], counts["other"]) == ((2, 0, 2), (0, 2, 2))
     for waiter in waiters:
         waiter.join()

@@ -17,7 +17,7 @@ import coord
 from coord._reporting.problem_kinds import KINDS, MEMBER_KINDS
 from real.dashboard.viewer import patient_actions  # noqa: F401
 from real.reporting import causes
-from real.reporting.sites import BACKENDS, EMBEDDED, ETCD, POSTGRESQL
+from real.reporting.sites import BACKENDS, EMBEDDED, ETCD, POSTGRESQL, set_thresholds
 from support.waiting import LONG_WAIT, until
 
 #: The sources of problems: `health().report()`, which the dashboard shows, and `coord status`.
@@ -93,6 +93,23 @@ CASES = [
 def test_each_kind_has_a_row_for_each_backend():
     covered = {(row.kind, backend) for row in ROWS for backend in row.backends}
     assert covered == set(itertools.product(KINDS, BACKENDS)) - IMPOSSIBLE
+
+
+@pytest.mark.parametrize("backend", BACKENDS)
+def test_processes_that_wait_for_each_other_are_advised_a_fixed_order(backend, site, monkeypatch):
+    set_thresholds(monkeypatch, LONG_WAIT_SECONDS=0.0)
+    web = site.join("web")
+    worker = site.join("worker")
+    for here, name in (web, "x"), (worker, "y"), (web, "y"), (worker, "x"):
+        site.request_lock(here, name)
+
+    def remedies(report):
+        found = [one["remedy"] for one in report.get("problems", ()) if one["kind"] == "lock wait"]
+        return [remedy.partition(".")[0] for remedy in found]
+
+    expected = ["web and worker wait for each other's locks: 'x' and 'y'"] * 2
+    until(lambda: remedies(site.status()) == expected, "the remedy of `coord status`")
+    until(lambda: remedies(json.loads(web.health().report())) == expected, "the remedy of the dashboard")
 
 
 @pytest.mark.parametrize(("row", "backend"), CASES)

@@ -29,7 +29,6 @@ from coord._client.remote.member_selector import BACKOFF_MAX, BACKOFF_MIN, Membe
 from coord._consensus.storage import directory as directories
 from coord._consensus.storage.directory import (
     GITIGNORE,
-    LOCK,
     DamagedIdentity,
     DataDirectory,
     StoredIdentity,
@@ -40,6 +39,7 @@ from coord._consensus.storage.directory import (
     read_identity,
 )
 from coord._consensus.storage.files import OsFiles
+from coord._consensus.storage.holder import holder_advice, paused_holder_advice, recorded_pid
 from coord._consensus.wire.version import OLDEST, features
 from coord._features.calls.caller import Caller
 from coord._features.coordinator import Coordinator, set_backend
@@ -47,7 +47,6 @@ from coord._member.replica import Replica, member_of
 from coord._member.worker_versions import WorkerVersions
 from coord._platform import forks
 from coord._platform.clock import clock
-from coord._platform.files import read_bytes
 from coord._platform.gil import ContentionDetector
 from coord._platform.interrupts import ignoring, reraise_interrupt
 from coord._platform.logs import Log
@@ -308,10 +307,14 @@ class Host:
                         f"the member for data_dir {self._path!r} did not start within {timeout:g} s. Another process "
                         "is starting it, and may be slow or paused. Nothing was started. Use a longer timeout."
                     )
+                advice = paused_holder_advice(self._path)
+                cause = advice[:1].upper() + advice[1:] or (
+                    "That process may be replaying a long log, may be paused, or may be a coord.Node, which does not "
+                    "share its directory"
+                )
                 raise Unavailable(
-                    f"data_dir {self._path!r} is locked by process {_holder(self._path)}, which did not accept "
-                    f"connections within {timeout:g} s. That process may be replaying a long log, may be paused, "
-                    "or may be a coord.Node, which does not share its directory. Nothing was started."
+                    f"data_dir {self._path!r} is locked by process {recorded_pid(self._path) or '?'}, which did not "
+                    f"accept connections within {timeout:g} s. {cause}. Nothing was started."
                 )
             startups.sleep(self._pause())
         self._compare()
@@ -384,9 +387,13 @@ class Host:
             return f"this process could not run the member: {self.problem}"
         if self.member is None and not self._attached:
             if self._slots.is_waiting:
-                return f"another process is starting the member for {self._path!r}"
-            return f"process {_holder(self._path)} has the lock on {self._path!r}"
-        return ""
+                return self.why_paused() or f"another process is starting the member for {self._path!r}"
+            return holder_advice(self._path)
+        return self.why_paused()
+
+    def why_paused(self) -> str:
+        """Return the process and the remedy if this machine's member is in a paused process, or else ""."""
+        return paused_holder_advice(self._path)
 
     def _release_in_child(self) -> None:
         # Under gevent the thread is a greenlet, which continues in the child and must not run the member there.
@@ -425,7 +432,7 @@ class Host:
                 "The port stays closed until that process ends. Use the same metrics= or COORD_METRICS in every "
                 "process that uses the directory.",
                 metrics,
-                _holder(self._path),
+                recorded_pid(self._path) or "?",
                 self._path,
             )
 
@@ -446,7 +453,7 @@ class Host:
             "data_dir %s and does not write them there. Check that every process that uses data_dir has the same "
             "PROMETHEUS_MULTIPROC_DIR before it imports prometheus_client, and does not pass registry=None.",
             multiprocess_files.directory(),
-            _holder(self._path),
+            recorded_pid(self._path) or "?",
             self._path,
         )
 
@@ -703,6 +710,9 @@ class HostSelector(MemberSelector):
     def report(self) -> str:
         return "; ".join(filter(None, (super().report(), self._host.report())))
 
+    def why_paused(self) -> str:
+        return "" if self.on_fallback else self._host.why_paused()
+
 
 def attach_address(path: str) -> str:
     """Return the socket address at which the member in the data directory `path` serves local processes.
@@ -715,10 +725,3 @@ def attach_address(path: str) -> str:
 def _jitter() -> float:
     """Return a random factor for a delay, without advancing the application's random generator."""
     return random.SystemRandom().uniform(0.5, 1.0)
-
-
-def _holder(path: str) -> str:
-    """Return the PID of the process that holds or last held the data directory's lock, or "?" if it is unknown."""
-    with ignoring(OSError):
-        return read_bytes(os.path.join(path, LOCK), 32).decode("ascii", "replace").strip() or "?"
-    return "?"

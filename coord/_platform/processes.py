@@ -13,7 +13,7 @@ import errno
 import os
 import random
 import sys
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Container, Iterable, Iterator
 from typing import NamedTuple
 
 from coord._platform import files, process_locks
@@ -203,8 +203,32 @@ def has_only_zombies(group: int) -> bool:
     return bool(members) and all(map(_is_zombie, members))
 
 
+def can_inspect_processes() -> bool:
+    """Return whether /proc describes our processes. Under Wine, and in some pid namespaces, it uses other ids."""
+    with ignoring(OSError):
+        return os.readlink("/proc/self") == str(os.getpid())
+    return False
+
+
+def is_paused(pid: int) -> bool:
+    """Return whether a signal such as SIGSTOP has definitely paused the process, so that SIGCONT resumes it."""
+    with ignoring(OSError, IndexError):
+        return can_inspect_processes() and _status(pid)[_STATE] == b"T"
+    return False
+
+
+def open_files(pid: int) -> Iterator[os.stat_result]:
+    """Yield the status of each file that /proc shows as open in the process."""
+    names = []
+    with ignoring(OSError):
+        names = os.listdir(f"/proc/{pid}/fd")
+    for name in names:
+        with ignoring(OSError):  # closed meanwhile
+            yield os.stat(f"/proc/{pid}/fd/{name}")
+
+
 def _host() -> str:
-    if os.readlink("/proc/self") != str(os.getpid()):
+    if not can_inspect_processes():
         raise PermissionError(errno.EPERM, "/proc shows another pid namespace")
     boot = files.read_bytes("/proc/sys/kernel/random/boot_id").decode("ascii").strip()
     return f"{boot}/{os.stat('/proc/self/ns/pid').st_ino}"

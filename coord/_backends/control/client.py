@@ -25,6 +25,7 @@ from coord._backends.control.protocol import (
     receive_frame,
     send_frame,
 )
+from coord._platform import forks
 from coord._platform.clock import clock
 from coord._platform.threads import wait_in_slices
 from coord.errors import ConfigurationError
@@ -72,8 +73,12 @@ class Unreachable(CommandError):
 class ControlClient:
     """A connection to a running node, usable as a context manager. All failures raise CommandError."""
 
-    def __init__(self, address: Address) -> None:
+    #: The member's data directory, if it is known. Errors then name the process that has locked it.
+    data_dir: str | None = None
+
+    def __init__(self, address: Address, data_dir: str | None = None) -> None:
         self.address = address
+        self.data_dir = data_dir
         #: The other side, for error messages.
         self.peer = f"the node at {address.text}"
         self._socket = self._connect()
@@ -130,10 +135,13 @@ class ControlClient:
 
     def another(self) -> ControlClient:
         """Open a second connection to the same node. Close it before this one."""
-        return ControlClient(self.address)
+        return ControlClient(self.address, self.data_dir)
 
     def timeout_error(self) -> CommandError:
-        return CommandError(f"{self.peer} is not responding; its process may be paused or overloaded", TIMEOUT)
+        with forks.importing():  # only here, because the storage modules would slow the start of every command
+            from coord._consensus.storage.holder import holder_advice
+        advice = (self.data_dir and holder_advice(self.data_dir)) or "its process may be paused or overloaded"
+        return CommandError(f"{self.peer} is not responding; {advice}", TIMEOUT)
 
     def stream(self, operation: str, *, reply_timeout: float | None = None, **arguments: Any) -> Iterator[Any]:
         """Send a request and yield the response items.
@@ -213,6 +221,11 @@ class ControlClient:
             raise Unreachable(f"the connection to {self.peer} was lost: {error}") from error
 
     def _connect_error(self, error: OSError) -> str:
+        with forks.importing():
+            from coord._consensus.storage.holder import paused_holder_advice
+        # A paused process accepts no connections, so the socket's backlog fills up.
+        if self.data_dir and (advice := paused_holder_advice(self.data_dir)):
+            return f"cannot connect to {self.peer}; {advice}"
         why = error.strerror or error
         remedy = "Check that your application or `coord node` is running, and that you are its user or root."
         return f"no node is listening at {self.address.text}: {why}. {remedy}"

@@ -185,6 +185,10 @@ class MemberSelector:
         """
         return ""
 
+    def why_paused(self) -> str:
+        """Return the process and the remedy if the attached member is known to be in a paused process, or else ""."""
+        return ""
+
     def _wait(self, now: float) -> None:
         """Schedule the next round of connection attempts, with exponential backoff and jitter."""
         if self.on_fallback and not self.member_unhealthy:

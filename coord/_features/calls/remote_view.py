@@ -531,7 +531,7 @@ class RemoteView(ConsensusView):
         member = f"member {connection.member_name!r}"
         if connection.selector.attached_address is None:
             return f"no member of group {self._caller.group!r} can be reached: {connection.selector.report()}"
-        if reason := self.diagnosis.reason:
+        if reason := connection.selector.why_paused() or self.diagnosis.reason:
             return reason
         if not connection.leader:
             return f"{member} has no known leader; an election is in progress or it cannot reach a quorum"

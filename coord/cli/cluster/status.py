@@ -114,9 +114,11 @@ def _open_source(group: Selection, interval: float, stack: ExitStack) -> _Source
         pollers = [_Poller(stack.enter_context(group.connect(writes=False)).another)]
     else:
         pollers = [
-            _Poller(partial(ControlClient, address), follow, path)
+            _Poller(partial(ControlClient, address, path), follow, path)
             for address, follow, path in zip_longest(group.addresses(), group.connectors(), group.local_directories())
         ]
+    for each in pollers:
+        stack.callback(each.close)
     if group.store == "etcd":
         return _Source(_rounds(pollers, interval), etcd_lines, etcd_json)
     return _Source(_rounds(pollers, interval), member_lines, for_json)
@@ -146,7 +148,6 @@ class _Poller:
         if self.pending is None:
             try:
                 self.pending = self.connect()
-                self.result = self.pending.timeout_error()  # unless a reply arrives in time
                 self.pending.begin("status")
             except CommandError as error:
                 self._settle(error)
@@ -175,10 +176,14 @@ class _Poller:
             if failure := read_start_error(self.data_dir):
                 self.result = _StartFailed(self.data_dir, failure.at, failure.error)
 
-    def _settle(self, result: Reply | CommandError) -> None:
+    def close(self) -> None:
+        """Abandon the request that is in flight, if any."""
         if self.pending is not None:
             self.pending.close()
         self.pending = None
+
+    def _settle(self, result: Reply | CommandError) -> None:
+        self.close()
         self.result = result
 
 
@@ -199,6 +204,8 @@ def _poll(pollers: Sequence[_Poller], timeout: float, *, awaits_takeover: bool =
         for descriptor in ready:
             pending[descriptor].receive()
     for each in pollers:
+        if each.pending is not None:
+            each.result = each.pending.timeout_error()
         if awaits_takeover:
             each.retry_after_takeover()
         each.explain_absence()

@@ -105,7 +105,7 @@ class MemberConnection(ControlClient):
         self.path = path
         self._timeout = _TAKEOVER_SECONDS if timeout is None else min(timeout, _TAKEOVER_SECONDS)
         self._awaits_restart = awaits_restart
-        super().__init__(control_address(None, path))
+        super().__init__(control_address(None, path), path)
 
     def another(self) -> MemberConnection:
         return MemberConnection(self.path, self._timeout)

@@ -31,9 +31,11 @@ from coord._consensus.raft.quorum import majority
 from coord._consensus.security.keys import Keys, check_keys
 from coord._consensus.storage.directory import IDENTITY, LOCK, DamagedIdentity, read_identity
 from coord._consensus.storage.files import OsFiles
+from coord._consensus.storage.holder import holder_advice
 from coord._consensus.wire import version
 from coord._member.conflict_file import read_conflict
 from coord._platform.access import service_user
+from coord._platform.processes import can_inspect_processes
 from coord._platform.sockets import bind_exclusively
 from coord._platform.users import current_user, other_owner
 from coord._version import __version__
@@ -41,7 +43,6 @@ from coord.cli.connection.takeover import is_shared
 from coord.cli.diagnostics.measure import (
     ProbeResult,
     arguments_of,
-    can_inspect_processes,
     descriptors_in_use,
     descriptors_of,
     environment_of,
@@ -243,9 +244,11 @@ def check_response(setup: MemberSetup) -> Finding | None:
         fix = f"Pass the member's --control. To check only the network, pass --name {name or 'NAME'}, --bind, --peers."
         return Finding("health", WARNING, found, why, fix)
     fix = (
-        "Check the application's log, and that its process is not paused, overloaded or out of file descriptors. "
+        "Check the application's log, and that its process is not overloaded or out of file descriptors. "
         "If the member has another control address, pass --control."
     )
+    if advice := holder_advice(setup.data_dir):
+        fix = f"{advice[0].upper()}{advice[1:]}. {fix}"
     return Finding("health", ERROR, found, why, fix)
 
 

@@ -23,6 +23,7 @@ from coord._backends.settings import Settings
 from coord._backends.store_backend import Role
 from coord._consensus.storage.directory import DamagedIdentity, is_locked, read_identity
 from coord._consensus.storage.files import OsFiles
+from coord._consensus.storage.holder import holder_of
 from coord._features.calls.caller import caller_of
 from coord._features.calls.remote_view import RemoteView
 from coord._platform.clock import clock, raw_clock
@@ -36,7 +37,7 @@ from coord.cli.connection.takeover import expects_member, is_member_gone, is_sha
 from coord.cli.diagnostics import checks, database_checks
 from coord.cli.diagnostics.checks import ERROR, PASSED, WARNING, Finding, MemberSetup
 from coord.cli.diagnostics.dns_check import check_dns
-from coord.cli.diagnostics.measure import ClockRate, holder_of, host_lag, hosts_of, member_lag, probe_members
+from coord.cli.diagnostics.measure import ClockRate, host_lag, hosts_of, member_lag, probe_members
 from coord.cli.diagnostics.problem_findings import PROBLEM_SECONDS, incomplete, problem_findings
 from coord.cli.diagnostics.start_checks import check_data, check_last_start
 from coord.cli.flags import add_endpoints, add_output, seconds

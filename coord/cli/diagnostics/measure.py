@@ -18,11 +18,12 @@ from functools import partial
 
 from coord._backends.control.client import ControlClient
 from coord._consensus.security.keys import Keys
-from coord._consensus.storage.directory import IDENTITY, IGNORED, LOCK, is_locked
+from coord._consensus.storage.directory import IDENTITY, IGNORED, LOCK
 from coord._consensus.storage.files import OsFiles
 from coord._platform.access import member_may_use
 from coord._platform.clock import clock
 from coord._platform.dns import Lookup
+from coord._platform.processes import open_files
 from coord.client import Client
 from coord.errors import CoordError
 from coord.transports.address import Address, is_wildcard, look_up, parse_bind
@@ -183,29 +184,6 @@ def _probe_member(name: str, address: str, group: str, keys: Keys | None, timeou
 # Files and processes, from /proc on Linux.
 
 
-def can_inspect_processes() -> bool:
-    """Return whether /proc describes our processes. If it does not, the functions below prove nothing."""
-    # Under Wine, and in some PID namespaces, /proc exists but uses other process ids.
-    return any(line.split() == ["Pid:", str(os.getpid())] for line in read_lines("/proc/self/status"))
-
-
-def holder_of(directory: str) -> int | None:
-    """Return the PID of the process that has locked a data directory, or None if no such process is visible."""
-    if not is_locked(directory):
-        return None
-    path = f"{directory}/{LOCK}"
-    try:
-        with open(path, encoding="ascii") as file:
-            pid = int(file.read(20))
-        place = os.stat(path)
-    except (OSError, ValueError):
-        return None
-    if not can_inspect_processes():
-        return pid
-    # In a container, this PID may belong to another process.
-    return pid if any(os.path.samestat(place, found) for found in _open_files(pid)) else None
-
-
 def unusable_files(directory: str) -> list[str]:
     """Return the names in a data directory for which the member lacks permission. Raises OSError."""
     names = []
@@ -221,16 +199,7 @@ def unusable_files(directory: str) -> list[str]:
 
 def descriptors_in_use(pid: int) -> int:
     """Return how many open file descriptors of process `pid` are visible."""
-    return len(_open_files(pid))
-
-
-def _open_files(pid: int) -> list[os.stat_result]:
-    found = []
-    with contextlib.suppress(OSError):
-        for name in os.listdir(f"/proc/{pid}/fd"):
-            with contextlib.suppress(OSError):  # closed meanwhile
-                found.append(os.stat(f"/proc/{pid}/fd/{name}"))
-    return found
+    return len(list(open_files(pid)))
 
 
 def listens(pid: int, address: Address) -> bool:
@@ -243,7 +212,7 @@ def listens(pid: int, address: Address) -> bool:
                 inodes.add(int(cells[6]))
             elif not address.path and cells[3] == "0A" and int(cells[1].rpartition(":")[2], 16) == address.port:
                 inodes.add(int(cells[9]))
-    return any(found.st_ino in inodes for found in _open_files(pid))
+    return any(found.st_ino in inodes for found in open_files(pid))
 
 
 def descriptors_of(pid: int) -> int | None:

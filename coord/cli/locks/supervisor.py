@@ -260,7 +260,7 @@ class Supervisor:
             if now >= give_up_at and (delay := self._client.answer_delay()):
                 give_up_at = now + delay + self._reply_timeout
             if now >= give_up_at:
-                hold.problem = Unreachable("the node is not responding; it may be paused or overloaded", TIMEOUT)
+                hold.problem = Unreachable(str(self._client.timeout_error()), TIMEOUT)
                 continue
             self._listen(give_up_at)
 

@@ -91,7 +91,7 @@ def test_a_paused_node_does_not_block_the_others(trio: Trio) -> None:
     seen = len(watch.lines)
     watch.wait_until(lambda lines: any('"name": "b"' in line for line in lines[seen:]))
     assert watch.end(signal.SIGINT) == 0
-    assert watch.errors.count("its process may be paused or overloaded (retrying)") == watch.errors.count("\n") == 1
+    assert watch.errors.count(f"process {trio.nodes['b'].process.pid} runs the member") == watch.errors.count("\n") == 1
 
 
 def test_a_stopped_node_does_not_hide_the_others(trio: Trio) -> None:

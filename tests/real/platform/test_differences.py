@@ -60,6 +60,8 @@ def test_doctor_without_proc_distinguishes_the_members_port_from_a_taken_one(
         return next(finding["mark"] for finding in findings if finding["check"] == "port")
 
     monkeypatch.setattr(measure, "read_lines", lambda path: [])
+    for module in "coord.cli.diagnostics.checks", "coord._consensus.storage.holder":
+        monkeypatch.setattr(f"{module}.can_inspect_processes", lambda: False)
     bind = f"tcp://127.0.0.1:{free_port()}"
     with coord.Node(data_dir=tmp_path / "own", bind=bind, registry=None):
         until(lambda: is_listening(address_in(str(tmp_path / "own"))), "the control socket")

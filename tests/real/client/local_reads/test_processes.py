@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 import coord
+from coord._consensus.storage.holder import holder_of
 from coord._features.calls.caller import caller_of
-from coord.cli.diagnostics.measure import holder_of
 from coord.testing.history import GET, History
 from coord.testing.revisions import check_revisions
 from support.pausing import pause

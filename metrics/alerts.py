@@ -120,6 +120,17 @@ _OVERWRITTEN_LABELS = " or ".join(
     for label in sorted({"group", "node"}.union(*(family.labels for family in FAMILIES.values())))
 )
 
+
+def _absent(seen_within: str) -> str:
+    return f"max by (group) (last_over_time(coord_up[{seen_within}])) unless on (group) coord_up"
+
+
+#: In a crash loop, an occasional scrape succeeds, which must not restart the wait. One restart exceeds the 10
+#: steps only if it takes five minutes. The short window ends the alert once the group reports steadily again.
+_MOSTLY_ABSENT = (
+    f"count_over_time(({_absent('10m')})[10m:30s]) > 10 and count_over_time(({_absent('10m')})[2m:30s]) > 0"
+)
+
 _GROUP = "Group {{ $labels.group }}"
 _MEMBER = "Member {{ $labels.node }} of group {{ $labels.group }}"
 _NODE = "Node {{ $labels.node }} of group {{ $labels.group }}"
@@ -286,11 +297,13 @@ ALERTS = (
         "CoordMetricsAbsent",
         CRITICAL,
         "5m",
-        "max by (group) (last_over_time(coord_up[6h])) unless on (group) coord_up",
+        f"({_absent('6h')}) or ({_MOSTLY_ABSENT})",
         f"{_GROUP} has stopped reporting metrics, so its work may have stopped without any other alert.",
-        "Check that the application is running, that its workers can connect to the group, and that Prometheus can "
-        "scrape them. If the group was removed on purpose, silence this alert for 6 hours.",
-        details="A node reported in the last 6 hours. Silence this alert for a group that scales to zero.",
+        "Check that the application is running and does not keep restarting, that its workers can connect to the "
+        "group, and that Prometheus can scrape them. If the group was removed on purpose, silence this alert for 6 "
+        "hours.",
+        details="A node reported in the last 6 hours. The alert also fires if the metrics were missing for more than "
+        "half of the last 10 minutes, as in a crash loop. Silence this alert for a group that scales to zero.",
     ),
     Alert(
         "CoordMemberNoLeader",

@@ -361,6 +361,32 @@ def test_a_restart_into_an_outage_does_not_delay_the_alert(tmp_path):
 
 
 @needs_promtool
+def test_a_crash_loop_fires_an_alert_but_restarts_and_missed_scrapes_do_not(tmp_path):
+    def gap(scrapes):
+        return "stale " * scrapes
+
+    def steady_for(scrapes):
+        return "1 " * scrapes
+
+    # One scrape every 10 s. Each case has the scrapes that follow five healthy minutes, and whether the alert fires.
+    cases = {
+        "crash loop": ((gap(9) + "1 ") * 12, True),
+        "slow crash loop": ((gap(27) + "1 1 1 ") * 4, True),
+        "restart": (gap(29) + steady_for(91), False),
+        "deployment and rollback": (gap(12) + steady_for(6) + gap(12) + steady_for(90), False),
+        "recycled workers": ("stale stale 1 1 1 " * 24, False),
+    }
+    scenarios = []
+    for scrapes, fires in cases.values():
+        series = {of("coord_up", "a"): steady_for(30) + scrapes + steady_for(20)}
+        fired = 'count(max_over_time(ALERTS{alertstate="firing"}[25m]))'
+        checks = [returns(fired, {"{}": 1} if fires else {}, "25m"), returns("ALERTS", {}, "28m")]
+        scenarios.append((series, {"interval": "10s", "promql_expr_test": checks}))
+    rules = render(tuple(alert for alert in ALERTS if alert.name == "CoordMetricsAbsent"))
+    promtool(tmp_path, scenarios, rules, "10s")
+
+
+@needs_promtool
 def test_changing_conditions_fire_only_their_alerts(tmp_path):
     check(tmp_path, [name for name in EXPECTATIONS if name not in PERMANENT], "1m")
 

@@ -14,6 +14,7 @@ from coord._backends.discovery import with_name
 from coord._backends.elastic_host import ElasticHost, ElasticSelector
 from coord._backends.helper import Helper
 from coord._backends.host import Host, HostMember, HostSelector, attach_address
+from coord._backends.kills import KillCounter
 from coord._backends.member_config import MemberConfig, StartPolicy
 from coord._backends.metric_readers import WorkerReader
 from coord._client.loop import Loop
@@ -231,6 +232,8 @@ class SharedBackend(ClientBackend):
         connection = remote.connection
         connection.selector = selector(self._attach, rng, self._host)
         self._host.sole_group = lambda: connection.identity.group_number if len(connection.members) == 1 else 0
+        if self.config.bind is None and not self.config.voters:
+            self._caller.serving.on_change = KillCounter(self._caller, loop, self._data_dir).update
         return remote
 
 

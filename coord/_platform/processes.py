@@ -53,8 +53,11 @@ _FILE_BYTES_MAX = 1 << 20
 #: Indexes in /proc/PID/stat, counted after the parenthesized name. The start time is in clock ticks since boot.
 _STATE = 0
 _GROUP = 2
+_FLAGS = 6
 _THREADS = 17
 _STARTED = 19
+#: The flag of a process that has not called exec since its fork. `ps` shows it as 1 in the column F.
+_FORKED_WITHOUT_EXEC = 0x40
 #: The `host` of a process without /proc.
 _BY_LOCK = "lock"
 
@@ -74,6 +77,14 @@ def this_process() -> ProcessIdentity | None:
     with ignoring(OSError, ValueError, IndexError):
         return ProcessIdentity(_host(), os.getpid(), _started(os.getpid()))
     return None
+
+
+def is_fork() -> bool:
+    """Return whether /proc shows that this process is a fork of its program, even from before coord was imported."""
+    with ignoring(OSError, ValueError, IndexError):
+        _host()  # fails unless /proc shows this pid namespace
+        return bool(int(_status(os.getpid())[_FLAGS]) & _FORKED_WITHOUT_EXEC)
+    return False
 
 
 def publish(number: int) -> tuple[ProcessIdentity, ProcessLock]:

@@ -40,6 +40,11 @@ def is_worker() -> bool:
     return (api := _api()) is not None and bool(api.worker_id())
 
 
+def is_child_of_master() -> bool:
+    """Like `is_worker`, but False for a worker's own children, and without a master."""
+    return is_worker() and _api().masterpid() == os.getppid()
+
+
 def has_loaded() -> bool | None:
     """Return whether this worker has loaded the application, or None if that is unknown.
 

@@ -6,6 +6,8 @@ from typing import TypedDict
 
 #: A host's restarts are counted for this many seconds.
 RESTART_SECONDS = 300.0
+#: This many restarts are reported. A deployment and its rollback restart a host twice.
+RESTARTS_MIN = 3
 
 
 class LeaderFacts(TypedDict):

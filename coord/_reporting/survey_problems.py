@@ -4,12 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from coord._reporting.group_facts import RESTART_SECONDS, SurveyFacts
+from coord._reporting.group_facts import RESTART_SECONDS, RESTARTS_MIN, SurveyFacts
 from coord._reporting.problem_kinds import Problem, Subject
 from coord._reporting.work_problems import duration_text
 
-#: A deployment and its rollback restart a host twice.
-_RESTARTS_MIN = 3
 _CLOCK_SECONDS_MAX = 60
 #: A member that has not answered the survey within this many seconds may run an earlier release, or have a bad link.
 _ANSWER_SECONDS = 2.0
@@ -23,7 +21,7 @@ def survey_problems(member: str, survey: SurveyFacts) -> Iterator[Problem]:
         remedy = "Check the network and the firewalls between their hosts, in both directions."
         yield Problem("link", Subject("member", names), text, remedy)
     for name, count in sorted(survey["restarts"].items()):
-        if count >= _RESTARTS_MIN:
+        if count >= RESTARTS_MIN:
             text = f"The application on its host has restarted {count} times in {duration_text(RESTART_SECONDS)}."
             remedy = "Check why it exits, in its log and in that of its supervisor."
             yield Problem("member unstable", Subject("member", name), text, remedy)

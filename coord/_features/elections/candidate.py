@@ -172,6 +172,11 @@ class Candidate(Owner):
     def has_work(self) -> bool:
         return bool(self.hooks.of_kind["on_elected"]) or self._call is not None
 
+    @property
+    def is_main_loop(self) -> bool:
+        """Whether the campaign belongs to a call of `Election.run`."""
+        return (call := self._call) is not None and call.repeats
+
     def volunteer(self) -> None:
         """Implement `Election.volunteer`."""
         caller = self._caller

@@ -17,10 +17,10 @@ from typing import Protocol
 from weakref import WeakMethod
 
 from coord._client.loop import Loop
-from coord._platform import forks, variables
+from coord._platform import forks, processes, variables
 from coord._platform.clock import clock
 from coord._platform.logs import Log
-from coord._process import delayed, frameworks, gunicorn, uwsgi
+from coord._process import delayed, frameworks, gunicorn, server, uwsgi
 from coord._process.who_serves import BROKER_ADVICE, BROKER_REASON, START_ADVICE, Decision, Evidence, Facts, decide
 from coord._records.work import Work, description_of
 from coord.errors import ConfigurationError, CoordError
@@ -98,6 +98,8 @@ class Serving:
         """Drop the state of the coordinator's previous lifetime."""
         self._loop: Loop | None = None
         self._work: dict[ServedWork, None] = {}
+        #: Called on the loop's thread when work is added or `active` changes, before the work starts.
+        self.on_change: Callable[[], None] = lambda: None
         #: The decision not to serve that is in effect.
         self._exemption: Decision | None = None
         #: The decision not to serve that is overridden, because no other process served the work.
@@ -141,6 +143,19 @@ class Serving:
     def is_loading(self) -> bool:
         """Whether a server is still starting the application, which may include a long migration."""
         return frameworks.is_loading() or clock() < self._startup_deadlines.get(os.getpid(), -math.inf)
+
+    def is_lasting(self) -> bool:
+        """Return whether this process is long-lived, and should end only after its coordinator has stopped.
+
+        The children of pools and job runners normally end with `os._exit` or a signal. A child therefore counts only if
+        it is a web server's worker.
+        """
+        if self.test_kit or frameworks.role() is not None:
+            return False
+        if os.getpid() == self._created_in and not processes.is_fork() and not forks.is_multiprocessing_child():
+            return True
+        is_worker = gunicorn.is_worker() or uwsgi.is_child_of_master() or self.evidence >= Evidence.REQUESTS
+        return is_worker and server.handles_sigterm()
 
     def locks_outlast_outage(self) -> bool:
         """Return whether a lock without a timeout retries the start, because its error could halt a whole server.
@@ -252,6 +267,7 @@ class Serving:
             loop.periodic_tasks.append(partial(self._refresh, loop))
             self._apply(loop)
         self._work[work] = None
+        self.on_change()
         self._keep_awake(loop)
 
     def discard(self, work: ServedWork) -> None:
@@ -269,6 +285,7 @@ class Serving:
         self._set_unserved(loop, [])
         if exemption is not None:
             _log.debug("%s runs no background work, because %s.", loop.name, exemption.reason)
+        self.on_change()
         for work in list(self._work):
             work.serving_changed()
 

@@ -85,6 +85,14 @@ _MEAN_HOLD = (
     f"{per_group('coord_named_lock_hold_seconds_count', 'name')}"
 )
 
+#: If each new leader is killed before a scrape, and its lock passes straight to a standby, the election seems to have a
+#: leader that is not scraped. The difference is that no candidate gets old.
+_ONLY_NEW_STANDBYS = (
+    "max by (group, name) (last_over_time(coord_election_is_leader[1m])) "
+    "unless on (group, name) coord_election_is_leader == 1 unless on (group, name) "
+    "(coord_election_is_leader and last_over_time(coord_election_is_leader[5m] offset 1m))"
+)
+
 #: Only members know which items have no owner. Without members, as on etcd, count the items that workers wait for.
 _UNOWNED = f"(max by (group) ({replicated('coord_shards_unowned')}) or {per_group('coord_shards_waiting')})"
 
@@ -208,10 +216,12 @@ ALERTS = (
         "CoordElectionNoLeader",
         CRITICAL,
         "3m",
-        f"{election_has_leader()} == 0 unless on (group) {_UNAVAILABLE}",
+        f"({election_has_leader()} == 0 or ({_ONLY_NEW_STANDBYS})) unless on (group) {_UNAVAILABLE}",
         f"Election {_NAME} has no leader.",
-        "Check that the election's candidates are running and can reach the group. Then check their logs.",
-        details="If you stop all candidates on purpose, the alert fires for an hour.",
+        "Check that the election's candidates are running, do not keep restarting, and can reach the group. Then "
+        "check their logs.",
+        details="The alert also fires if no scraped candidate leads, and all are less than a minute old. If you stop "
+        "all candidates on purpose, the alert fires for an hour.",
     ),
     Alert(
         "CoordShardsUnowned",

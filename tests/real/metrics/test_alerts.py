@@ -387,6 +387,28 @@ def test_a_crash_loop_fires_an_alert_but_restarts_and_missed_scrapes_do_not(tmp_
 
 
 @needs_promtool
+def test_an_election_whose_leaders_are_killed_before_a_scrape_has_no_leader(tmp_path):
+    def candidates(values):
+        """Return the series of ten minutes in which a new process starts every 30 s."""
+        metric = "coord_election_is_leader"
+        return {of(metric, f"web-{number}", name="e"): "_ " * 3 * number + values for number in range(20)}
+
+    member = {of("coord_raft_has_leader", "a"): "1x60", of("coord_election_has_leader", "a", name="e"): "1x60"}
+    old_standby = {of("coord_election_is_leader", "a", name="e"): "0x60"}
+    cases = [
+        (candidates("0 0 stale"), True),
+        (candidates("0 1 1 stale"), False),  # recycled workers
+        (candidates("0 0 stale") | old_standby, False),  # the leader is not scraped
+    ]
+    scenarios = []
+    for series, fires in cases:
+        fired = returns('count(max_over_time(ALERTS{alertstate="firing"}[10m]))', {"{}": 1} if fires else {}, "10m")
+        scenarios.append((member | series, {"interval": "10s", "promql_expr_test": [fired]}))
+    rules = render(tuple(alert for alert in ALERTS if alert.name == "CoordElectionNoLeader"))
+    promtool(tmp_path, scenarios, rules, "10s")
+
+
+@needs_promtool
 def test_changing_conditions_fire_only_their_alerts(tmp_path):
     check(tmp_path, [name for name in EXPECTATIONS if name not in PERMANENT], "1m")
 

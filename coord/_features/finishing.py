@@ -22,6 +22,7 @@ from coord._features.jobs.invocation import JobInvocation
 from coord._features.jobs.records import RAN
 from coord._features.jobs.timer import TIMER
 from coord._features.locks import closing
+from coord._features.locks.lock import has_outage
 from coord._features.recipes.shards.worker import WORKERS
 from coord._platform.logs import Log
 from coord._process import stop_limits
@@ -30,6 +31,8 @@ from coord._process.shutdown import grace_seconds
 from coord._records.names import job_of_lock, shown_job
 
 _log = Log("coord.jobs")
+
+_WAIT_LONGER = "To wait longer, use `coord worker --grace` or call stop(timeout=...)."
 
 #: The candidates that were closed for the stop, each with its term.
 _CLOSED_CANDIDATES: CallerVar[list[tuple[Candidate, Term | None]]] = CallerVar(list, per_lifetime=True)
@@ -83,7 +86,7 @@ def _await_drained(caller: Caller, timeout: float) -> None:
             running,
         )
     if recording:
-        _log.warning("%s: %s", loop.name, _describe_outage(caller, recording))
+        _log.warning("%s: %s", loop.name, _describe_unrecorded(caller, recording))
     if not running and not recording:
         loop.stop_state.work_signalled_at = None  # exit handlers may start other jobs much later
 
@@ -132,7 +135,7 @@ def _signal_and_await_work(caller: Caller, timeout: float) -> bool:
     running, recording = ("", "") if finished else _awaited_jobs(caller)
     if running:
         if loop.local.own.lease.is_valid(loop.clock()):
-            advice = "To wait longer, use `coord worker --grace` or call stop(timeout=...)."
+            advice = _WAIT_LONGER
         else:
             advice = "Their functions are still running, and no result can be recorded without a valid session."
         _log.error(
@@ -143,7 +146,7 @@ def _signal_and_await_work(caller: Caller, timeout: float) -> bool:
             advice,
         )
     if recording:
-        _log.error("%s is stopping, but %s", loop.name, _describe_outage(caller, recording))
+        _log.error("%s is stopping, but %s", loop.name, _describe_unrecorded(caller, recording))
     if (timer := TIMER.get(caller)) is not None:
         timer.await_withdrawals(deadline)
     loop.stop_state.has_work_timed_out = not finished and loop.clock() >= deadline
@@ -170,11 +173,14 @@ def _seconds_waited(caller: Caller) -> float:
     return 0.0 if since is None else round(loop.clock() - since, 1)
 
 
-def _describe_outage(caller: Caller, names: str) -> str:
+def _describe_unrecorded(caller: Caller, names: str) -> str:
+    loop = caller.running_loop()
+    advice = _WAIT_LONGER  # a short timeout can end during an ordinary commit
+    if has_outage(caller) or not loop.local.own.lease.is_valid(loop.clock()):
+        advice = f"Keep the group available until its workers' jobs have ended. Cause: {caller.view.why_no_answer()}."
     return (
         f"after {_seconds_waited(caller):g} s, the group has not confirmed the records of these jobs, whose functions "
-        f"are not running: {names}. They may run again. Keep the group available until its workers' jobs have ended. "
-        f"Cause: {caller.view.why_no_answer()}."
+        f"are not running: {names}. They may run again. {advice}"
     )
 
 

@@ -44,13 +44,21 @@ _loggers: dict[str, logging.Logger] = {}
 _disabled_warning = WarnOnce()
 
 
+_STACK_SUFFIX = "\n%s"
+
+
+class _Stack(str):
+    """An argument of a record that is already escaped, except for its line breaks."""
+
+
 class Log:
     """A non-blocking version of `logging.getLogger(name)`. Pass immutable arguments, because they are formatted later.
 
     `fields` become attributes of the record, for structured logging. The `node` field is added if the message starts
     with the node's name. Repeated messages that differ only in float arguments are suppressed for a while, and the next
     one reports how many were suppressed. Control characters are escaped, so a name cannot forge a log line.
-    The field `stack` is also appended to the message, and keeps its line breaks.
+    The field `stack` is also appended to the message, and keeps its line breaks. Many JSON formatters would drop the
+    standard attribute for stacks.
     """
 
     def __init__(self, name: str) -> None:
@@ -105,7 +113,12 @@ class Log:
         raised = None if error is None else (type(error), error, trace or error.__traceback__)
         if args and message.startswith("%s: "):
             fields.setdefault("node", args[0])
+        if stack := fields.pop("stack", ""):
+            message += _STACK_SUFFIX
+            args = (*args, _Stack(printable_lines(str(stack).rstrip())))
         record = logger.makeRecord(logger.name, level, file, line, message, args, raised, function, fields)
+        if stack:
+            vars(record).setdefault("stack", stack)  # the application's record factory may use that name
         _writer.take(logger, record, context)
 
 
@@ -278,11 +291,14 @@ def _escape(record: logging.LogRecord) -> bool:
     """
     # If an argument cannot be formatted, the handler fails in the same way, and `logging` reports that.
     with ignoring(Exception):
-        if not (message := record.getMessage()).isprintable():
-            record.msg, record.args = printable(message), ()
-        # The stack is part of the message, because many JSON formatters drop the standard attribute for stacks.
-        if stack := getattr(record, "stack", ""):
-            record.msg, record.args = f"{printable(message)}\n{printable_lines(stack.rstrip())}", ()
+        message = record.getMessage()
+        stack = next((one for one in record.args or () if isinstance(one, _Stack)), None)
+        if stack is None:
+            if not message.isprintable():
+                record.msg, record.args = printable(message), ()
+        elif not (head := message.replace(f"\n{stack}", "")).isprintable():
+            record.msg = f"%s{_STACK_SUFFIX}"
+            record.args = printable(head), stack
     if record.exc_info:
         trace = logging.Formatter().formatException(record.exc_info)
         if (escaped := printable_lines(trace)) != trace:

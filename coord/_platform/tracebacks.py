@@ -36,13 +36,17 @@ def without_library_frames(text: str, length: int) -> str:
     application = first and _INSTALLED.match(first["file"])
     standard = os.path.dirname(threading.__file__) + os.sep
     own = os.path.dirname(os.path.dirname(__file__)) + os.sep
+    # A library's decorator can hide which package is the application. Its failing line is then its package's last one.
+    packages = ((_INSTALLED.match(frame["file"]), frame.start()) for frame in _FRAME.finditer(text))
+    last_frames = {package[0]: start for package, start in packages if package}
     excess = len(text) - length
     omitted_until = -1
 
     def replace(frame: re.Match[str]) -> str:
         nonlocal excess, omitted_until
         if package := _INSTALLED.match(frame["file"]):
-            is_library = not application or package[0] != application[0]
+            is_application = application is not None and package[0] == application[0]
+            is_library = not is_application and frame.start() != last_frames[package[0]]
         else:
             is_library = frame["file"].startswith((standard, own, "<frozen "))
         if excess <= 0 or not is_library:

@@ -265,7 +265,9 @@ class MemberSelector:
     def report(self) -> str:
         """List the addresses and why each one failed, for use in error messages."""
         why = dict.fromkeys(self.dialled, NO_ANSWER) | self.why
-        why |= {address: error for address, error in self._lookup_errors.copy().items() if error}
+        for address, error in self._lookup_errors.copy().items():
+            if error and why.get(address, NO_ANSWER) == NO_ANSWER:  # an earlier lookup's address may have answered
+                why[address] = error
         parts = [f"{address}: {why.get(address, 'not tried yet')}" for address in self.addresses()]
         if self._dns is not None and len(parts) > _REPORTED_MAX:
             parts[_REPORTED_MAX:] = [f"and {len(parts) - _REPORTED_MAX} more"]

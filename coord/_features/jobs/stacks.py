@@ -33,7 +33,7 @@ def stack_of(thread: int, coroutine: object) -> str:
             for other in _occupants(coroutine):
                 text += "Another task is running on the event loop, and may be blocking it.\n"
                 text += _format(_frames_of(thread, other))
-        return text
+        return without_passwords(text)
     return "The stack is unavailable on this interpreter.\n"
 
 

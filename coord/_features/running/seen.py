@@ -9,10 +9,10 @@ import itertools
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Protocol
-from weakref import WeakKeyDictionary
 
 from coord._client.lease import Lease
 from coord._features.running.consequences import JOB, Seen
+from coord._platform.forks import WeakOrderedSet
 
 if TYPE_CHECKING:
     from coord._client.loop import Loop
@@ -61,17 +61,16 @@ class RunLosses:
         self.guards: dict[int, bool | None] = {}
         # A function that takes a `hold` argument may learn of the end of its session from a rejected token.
         self._seen = {Seen.WATCHER} if takes_hold else set()
-        #: A set of the holds that the function has requested. A WeakSet cannot be read while another thread adds one.
-        self._holds: WeakKeyDictionary[_Hold, None] = WeakKeyDictionary()
+        #: The holds that the function has requested.
+        self._holds: WeakOrderedSet[_Hold] = WeakOrderedSet()
 
     def record_request(self, hold: _Hold) -> None:
         if not self.has_returned:
-            self._holds[hold] = None
+            self._holds.add(hold)
 
     def open_holds(self) -> list[_Hold]:
         """Return the holds that the function has acquired, and that have not ended."""
-        holds = filter(None, (reference() for reference in self._holds.keyrefs()))
-        return [hold for hold in holds if hold.was_granted and not hold.has_ended]
+        return [hold for hold in self._holds.all() if hold.was_granted and not hold.has_ended]
 
     def record_loss(self) -> None:
         if not self.has_returned:

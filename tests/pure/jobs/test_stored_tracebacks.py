@@ -52,3 +52,13 @@ def test_the_frames_of_libraries_are_omitted_first(application: str) -> None:
     assert "in nightly\n  [library frames omitted]\n" in stored
     assert "in read_partners\n  [library frames omitted]\n" in stored
     assert "in step_0\n" in stored, "the innermost frames still fit"
+
+
+def test_an_installed_application_keeps_its_failing_line_below_a_library_s_decorator() -> None:
+    call = lambda: 1 / 0  # noqa: E731
+    for number in range(60):
+        call = calling("/venv/lib/site-packages/orm/engine.py", f"step_{number}", call)
+    job = calling("/venv/lib/site-packages/shop/jobs.py", "nightly", call)
+    with pytest.raises(ZeroDivisionError) as raised:
+        calling("/venv/lib/site-packages/tracing/spans.py", "wrapper", job)()
+    assert "in nightly\n" in stored_traceback(traceback_of(raised.value.with_traceback(raised.tb.tb_next)))

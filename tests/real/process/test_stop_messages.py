@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import re
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -14,6 +15,7 @@ import coord.aio
 from coord._features import finishing
 from coord._features.calls.caller import caller_of
 from coord._features.jobs.recorder import RunRecorder
+from coord._features.jobs.stacks import stack_of
 from coord._platform import logs
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT
@@ -41,6 +43,32 @@ def test_a_stack_keeps_its_lines_and_escapes_the_applications_text(caplog) -> No
     assert lines[1] == "Stack (most recent call last):"
     assert lines[2].startswith(r'  File "app\nERROR forged\x1b.py", line')
     assert all(line.startswith("  ") for line in lines[2:])
+
+
+def test_a_record_with_a_stack_keeps_its_template_and_the_application_s_attribute(caplog) -> None:
+    previous = logging.getLogRecordFactory()
+
+    def factory(*arguments, **keywords):
+        record = previous(*arguments, **keywords)
+        record.stack = "production"
+        return record
+
+    logging.setLogRecordFactory(factory)
+    try:
+        logs.Log("coord.jobs").error("Job %s hangs.", "export", stack="first\nsecond\n")
+        logs.Log("coord.jobs").error("Job %s hangs.", "a\nb", stack="first\n")
+        logs.Log("coord.jobs").error("Job %s hangs.", "plain")
+        found = messages(caplog, "hangs")
+    finally:
+        logging.setLogRecordFactory(previous)
+    assert found == ["Job export hangs.\nfirst\nsecond", "Job a\\nb hangs.\nfirst", "Job plain hangs."]
+    assert any(record.msg == "Job %s hangs.\n%s" and record.stack == "production" for record in caplog.records)
+
+
+def test_a_stack_hides_the_passwords_in_its_source_lines() -> None:
+    stack = stack_of(threading.get_ident(), None) if "postgresql://app:hunter2@db/shop" else ""
+    assert "postgresql://app:" in stack
+    assert "hunter2" not in stack
 
 
 def test_a_stack_shows_the_task_that_blocks_the_event_loop(caplog) -> None:
@@ -107,4 +135,5 @@ def test_a_job_that_only_waits_for_the_group_is_not_called_running(caplog, monke
         finishing.finish(caller_of(node), 0.1)
         may_record.set()
     assert len(messages(caplog, "whose functions are not running: export")) == 2
+    assert len(messages(caplog, "To wait longer")) == 2, "the group is available, so no outage is to blame"
     assert not messages(caplog, "still running") and not messages(caplog, "did not finish")

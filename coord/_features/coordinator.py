@@ -702,11 +702,15 @@ class Coordinator:
         to be elected. That campaign yields to any other candidate of this coordinator when no call is running. Calls
         that keep a hook, `run` or `lead` waiting for 5 s are signalled, as in a transfer.
 
-        Below `schedule`, `schedule_set` or `once`, the job runs in the leader, which must therefore declare it. Another
-        process uses no attempt, and leaves the run to the current or next leader. A manual run there has the outcome
-        "busy", or raises NotHeld if `otherwise` is "raise". A process without a candidate campaigns when it has a run
-        to start. None of this applies under `in_memory`, or if the job only calls a `leader_only` function, or if a
-        decorator in between does not use `functools.wraps`. A skipped call then counts as the job's success.
+        Below `schedule`, `schedule_set` or `once`, the job runs in the leader, which must therefore declare and serve
+        it. Another process uses no attempt, and leaves the run to the current or next leader. A manual run there has
+        the outcome "busy", even with `on_busy="wait"`, or raises NotHeld if `otherwise` is "raise". A process without a
+        candidate campaigns when it has a run to start, and cannot receive a transfer before that. If the term ends
+        just as a triggered run starts, that run fails.
+
+        None of this applies under `in_memory`, or if the job only calls a `leader_only` function. A skipped call then
+        counts as the job's success. The same can happen if a decorator in between does not use `functools.wraps`, or
+        calls the function on another thread without the caller's context.
 
         `lock_delay` is the same as for `lock`. Raises TypeError in the same cases as `locked`.
         """

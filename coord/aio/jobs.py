@@ -247,7 +247,7 @@ async def execute(bridge: Bridge, job: JobSettings, run: JobInvocation, call: Ca
     """Acquire the job's lock and await `call(hold=...)`. The call is skipped if the job's records rule out a run."""
     task = weakref.ref(this_task())
     run.check_not_inside(task, job.waits, job.timeout)
-    if job.checks_leader_first(run) and not await bridge.query(run.leads):
+    if job.checks_leader_first(run) and not await bridge.query(run.passes_guards):
         return job.report(run)
     try:
         await _admit(bridge, job, run.admission)

@@ -136,14 +136,17 @@ class JobInvocation:
         """Whether the run has started, but `leader_only` has skipped the body of its function."""
         return False in self._passed.values()
 
-    def leads(self) -> bool:
+    def passes_guards(self) -> bool:
         """Return whether the function's `leader_only` admits a call. If not, the run must be left to the leader.
 
-        Raises NotHeld for a caller that has asked for it, unless the period is done.
+        A caller that has asked for NotHeld gets it only if nothing else keeps the run from starting.
         """
         guard = next((guard for guard in self.guards if not guard.admits()), None)
-        if guard is not None and not self.is_in_background and not self.is_done():
-            guard.reject()
+        if guard is not None and not self.is_in_background:
+            self.outcome = self.obstacle() or BUSY
+            has_lock = bool(self.admission.holds)
+            if self.outcome == BUSY and (has_lock or not self._caller.view.lock(self.lock_name).holders):
+                guard.reject()
         return guard is None
 
     def is_done(self) -> bool:
@@ -222,7 +225,7 @@ class JobInvocation:
 
     def begin(self) -> bool:
         """Record the start of the run. Return False if the function must not be called. Check the hold afterwards."""
-        if not self.leads():
+        if not self.passes_guards():
             return False
         with self._begin_lock:
             self.holds.check()

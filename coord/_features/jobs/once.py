@@ -447,7 +447,7 @@ def execute(
     The run is skipped if `allowed()` returns False once the lock is held.
     """
     run.check_not_inside(threading.get_ident(), job.waits, job.timeout)
-    if job.checks_leader_first(run) and not run.leads():
+    if job.checks_leader_first(run) and not run.passes_guards():
         return job.report(run)
     try:
         run.admission.acquire(job.waits, job.timeout)

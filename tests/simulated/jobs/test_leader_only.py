@@ -184,6 +184,42 @@ def test_a_waiting_call_in_a_standby_waits_for_the_leader_s_run(site):
     assert jobs["b"].run().outcome == "done"
 
 
+@pytest.mark.parametrize("on_busy", ["skip", "wait"])
+def test_a_standby_reports_the_leader_s_failure_instead_of_raising(site, caplog, on_busy):
+    elect(site, "a", "b")
+    jobs = {
+        name: site[name].once("job", key="k", on_busy=on_busy)(site[name].leader_only("leader", otherwise="raise")(int))
+        for name in "ab"
+    }
+    with pytest.raises(ValueError, match="invalid literal"):
+        jobs["a"]("no number")
+    assert jobs["b"].run().outcome == "resting"
+    assert ("is not done" in logged(caplog)) == (on_busy == "wait")
+
+
+def test_a_standby_is_busy_instead_of_raising_while_the_leader_runs_the_job(site):
+    elect(site, "a", "b")
+    work = partial(site.group.run, 2)
+    jobs = [site[name].once("job", key="k")(site[name].leader_only("leader", otherwise="raise")(work)) for name in "ab"]
+    site.spawn("a", jobs[0])
+    site.group.run(0.5)
+    assert jobs[1].run().outcome == "busy"
+
+
+def test_a_schedule_is_skipped_with_the_once_job_below_it(site):
+    election = elect(site, "a")["a"]
+
+    @site["a"].wrap_work
+    @contextmanager
+    def resigning(work):
+        election.resign()
+        yield
+
+    site["a"].schedule("job", 10)(site["a"].once("inner", key="k")(site["a"].leader_only("leader")(int)))
+    site.run_until(NOON + 12)
+    assert [(record.name, record.state) for record in records(site["a"].config)] == [("job", "failed")]
+
+
 def test_a_job_that_only_calls_a_leader_only_function_runs_anywhere(site):
     elect(site, "a", "b")
     helper = site["b"].leader_only("leader")(int)

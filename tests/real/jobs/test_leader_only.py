@@ -1,4 +1,4 @@
-"""Async jobs whose function has `leader_only`. `tests/simulated/jobs/test_leader_only.py` has the rules."""
+"""Jobs with `leader_only` on real threads and tasks. `tests/simulated/jobs/test_leader_only.py` has the rules."""
 
 import asyncio
 from contextlib import contextmanager
@@ -50,6 +50,15 @@ def test_a_skipped_run_passes_to_the_next_leader(tmp_path, otherwise, kind):
 
     asyncio.run(asyncio.wait_for(main(), 2 * MAX_WAIT))
     assert ran == ["resigned", "second"]
+
+
+def test_a_schedule_logs_that_the_coordinator_of_its_leader_only_has_stopped(caplog):
+    with coord.Node(options=STEADY, registry=None) as electing:
+        function = electing.leader_only("leader")(int)
+        function()
+    with coord.Node(options=STEADY, registry=None) as here:
+        here.schedule("job", YEARLY, immediately=True)(function)
+        until(lambda: "Schedule 'job' cannot run" in caplog.text, "the error")
 
 
 def test_a_manual_run_waits_for_the_leadership():

@@ -31,7 +31,7 @@ def test_the_first_example_in_two_terminals(tmp_path: Path) -> None:
     logs = [tmp_path / "saved", tmp_path / "pasted"]
 
     def reports(log: Path) -> list[str]:
-        line = r"report for \d{4}-\d\d-\d\d \d\d:\d\d:\d[02468]\+00:00 has number "
+        line = r"report for \d{4}-\d\d-\d\d \d\d:\d\d:\d[02468]\+00:00 goes to everyone"
         return re.findall(line, log.read_text())
 
     def scrape() -> list[str]:
@@ -73,6 +73,14 @@ def test_the_first_example_in_two_terminals(tmp_path: Path) -> None:
         until(lambda: len(reports(logs[1])) > before, "the second process continues")
         shown[-1] = shown[-1].replace("1.0", "2.0")
         until(lambda: scrape() == shown, "the second process serves the metrics", interval=0.2)
+        assert "<html" in fetch(re.search(r"the dashboard at <(.+?)>", readme)[1])
+
+        with coord.from_env(data_dir=tmp_path / "shared", registry=None) as here, here.lock("reports"):
+            waiting = r'coord_named_lock_waiters{.*name="reports".*} 1'
+            until(lambda: re.search(waiting, fetch(url)), "the report waits for the lock", interval=0.2)
+            put = re.search(r"`\.venv/bin/(coord put .+?)`", readme)[1]
+            subprocess.run(put.split(), env=variables, cwd=tmp_path, check=True)
+        until(lambda: "goes to ada" in logs[1].read_text(), "the report has the new recipient")
 
 
 @pytest.mark.parametrize("target", sorted(set(re.findall(r"\]\((?!https?:)([^)#]+)", README))))
@@ -92,7 +100,7 @@ def test_the_readme_and_the_index_require_the_same_eight_pages() -> None:
     link = r"guides/([\w-]+)\.md\)"
     required = re.findall(link, read("index").partition("\n## Required reading\n")[2].partition("\n## ")[0])
     assert len(required) == 8
-    assert re.findall(link, README.partition("\n## Documentation\n")[2]) == required
+    assert re.findall(rf"(?m)^\d\. .*{link}", README) == required
 
 
 def test_the_example_applications_are_shown_with_all_their_modules() -> None:

@@ -34,14 +34,11 @@ def flag_changed(event):
     log.info("sees %s = %s", event.key, event.value)
 
 
-is_started = False
 with suppress(KeyboardInterrupt):
     here.config.watch("flags/", callback=flag_changed, retry=True)
     while True:
         try:
-            if not is_started:
-                here.start()
-                is_started = True
+            here.start()  # does nothing once it has succeeded
             if not here.config.get("flags/paused"):
                 write_invoice()
         except coord.PermanentError:  # such as a wrong password

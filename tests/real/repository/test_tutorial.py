@@ -29,7 +29,9 @@ from support.waiting import LONG_WAIT, until
 
 EXAMPLE = "examples/quickstart"
 TUTORIAL = read("tutorial")
-INSTALL, ACTIVATE, START, LIST_CANDIDATES, PAUSE, RESUME, KILL, START_MACHINE = blocks(TUTORIAL, "sh")
+COMMANDS = blocks(TUTORIAL, "sh")
+INSTALL, ACTIVATE, START, STATUS, LIST_CANDIDATES, PAUSE, RESUME, KILL, START_MACHINE, MACHINE_STATUS = COMMANDS
+DASHBOARD, MACHINE_DASHBOARD = re.findall(r"<(http://.+?)>", TUTORIAL)
 FIRST_OUTPUT, FLAG_OUTPUT, METRICS_OUTPUT = blocks(TUTORIAL, "text")
 START_PROMETHEUS, COUNT_LEADERS, COUNT_CHANGES, EXPORT_DASHBOARD = blocks(read("prometheus"), "sh")
 PORTS = ("9464", "9095", "7401", "7402", "7403", "9471", "9472", "9473")
@@ -180,6 +182,8 @@ def test_prometheus_sees_a_failover_on_one_machine(reader: Reader) -> None:
     await_invoices(workers)
     assert await_leader(workers) is first
     poll(lambda: len(set(re.findall(r"\S+-\d+\b", reader.run(LIST_CANDIDATES)))) == 3, "three candidates")
+    assert re.search(r"worker (\d+)", first.output())[1] in reader.run(STATUS)
+    assert "<html" in reader.browse(DASHBOARD)
 
     reader.run(PAUSE)
     until(lambda: all(worker.shows(FLAG_OUTPUT) for worker in workers), "every worker sees the flag")
@@ -213,6 +217,8 @@ def test_three_machines_survive_the_loss_of_the_leader(reader: Reader) -> None:
     machines = {reader.start(command): command for command in commands}
     await_invoices(list(machines))
     leader = await_leader(list(machines))
+    assert {"m1", "m2", "m3"} <= set(reader.run(MACHINE_STATUS).split())
+    assert "<html" in reader.browse(MACHINE_DASHBOARD)
     others = [machine for machine in machines if machine is not leader]
     reader.kill(leader)
     await_leader(others)

@@ -42,7 +42,7 @@ _REASONS = {
     "--without-mingle": "saves a second of Celery's start",
     "--timeout-graceful-shutdown 1": "a test of an unfinished background task waits for this timeout",
 }
-_PAGES = ("deployment", "integrations", "processes", "fixed-machines")
+_PAGES = ("frameworks", "deployment", "integrations", "processes", "fixed-machines")
 
 
 def _command(page: str, program: str) -> list[str]:
@@ -131,7 +131,7 @@ _UWSGI = f"real.contrib.run_uwsgi --processes 2 --http-socket {{socket}} --binar
 UWSGI_RECOMMENDED = f"{_UWSGI} {printed('integrations', 'uwsgi')}"
 #: uWSGI without the options that the manual calls optional.
 UWSGI = f"{_UWSGI} {printed('integrations', 'uwsgi', without=('--lazy-apps', '--touch-chain-reload'))}"
-UVICORN_OPTIONS = shlex.split(printed("deployment", "uvicorn"))
+UVICORN_OPTIONS = shlex.split(printed("frameworks", "uvicorn"))
 UVICORN = f"uvicorn --uds {{socket}} {shlex.join(UVICORN_OPTIONS)}"
 #: The options of the manual's gunicorn command, which preloads the application.
-PRELOAD = printed("deployment", "gunicorn")
+PRELOAD = printed("frameworks", "gunicorn")

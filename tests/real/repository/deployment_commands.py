@@ -1,12 +1,34 @@
-"""The commands and settings with which the programs of docs/guides/deployment.md start."""
+"""The programs of docs/guides/frameworks.md, and the commands and settings with which they start."""
 
 from __future__ import annotations
 
-from support.pages import blocks, read
+from textwrap import indent
 
-PAGE = read("deployment")
+from real.repository.guide_programs import snippet
+from support.pages import blocks, inline, read
 
-UVICORN, GUNICORN, WORKER, LOCAL_COMMANDS, REMOTE_COMMAND = blocks(PAGE, "sh")
+(
+    FASTAPI,
+    PLAIN_ENDPOINT,
+    WSGI,
+    DJANGO_JOBS,
+    DJANGO_VIEWS,
+    FLASK,
+    TASKS,
+    SCRIPT,
+    FASTAPI_DASHBOARD,
+    FLASK_DASHBOARD,
+    DJANGO_DASHBOARD,
+) = blocks(read("frameworks"))
+_, UVICORN, GUNICORN = blocks(read("frameworks"), "sh")
+WORKER, LOCAL_COMMANDS = blocks(read("deployment"), "sh")
+FACTORY_WORKER = inline("deployment", "coord worker shop:")
+
+# These programs have the migration locks of integrations.md, in the places that the page names.
+MIGRATING_FASTAPI = snippet("frameworks", "# main.py", {"app = FastAPI()": snippet("integrations", "def migrate")})
+MIGRATING_WSGI = WSGI + snippet("integrations", 'call_command("migrate")')
+_FLASK_MIGRATION = indent(snippet("integrations", 'app.logger.info("migrating'), "    ")
+MIGRATING_FACTORY = snippet("integrations", "# shop.py", {"    return app": f"{_FLASK_MIGRATION}    return app"})
 
 SETTINGS = """
 import os

@@ -49,7 +49,13 @@ README = blocks((ROOT / "README.md").read_text(encoding="utf-8"))[0]
 (WORKER,) = blocks(read("tutorial"))
 LEADER, SECOND_LOOP, _ = blocks(read("elections"))
 NIGHTLY, WEBHOOKS = blocks(read("schedules"))
-FASTAPI, DJANGO_JOBS, WSGI, FLASK, FACTORY, TASKS = blocks(read("deployment"))
+# A lock during the start makes an outage harder to survive, so the programs that can have one do.
+FASTAPI = deployment.MIGRATING_FASTAPI
+WSGI = deployment.MIGRATING_WSGI
+FACTORY = deployment.MIGRATING_FACTORY
+DJANGO_JOBS = deployment.DJANGO_JOBS
+FLASK = deployment.FLASK
+TASKS = deployment.TASKS
 REPORT = ("reports/last",)
 ALERTS = ("sends the alerts",)
 BIND = " --bind unix:http"
@@ -75,7 +81,7 @@ PROGRAMS = {
     ),
     "flask": Program({"app.py": FLASK}, last_line(deployment.GUNICORN) + BIND, writes=REPORT, job="report"),
     "factory": Program({"shop.py": FACTORY}, "gunicorn shop:create_app()" + BIND, writes=REPORT, job="report"),
-    "dedicated-worker": Program({"shop.py": FACTORY}, last_line(deployment.WORKER), writes=REPORT, job="report"),
+    "dedicated-worker": Program({"shop.py": FACTORY}, deployment.FACTORY_WORKER, writes=REPORT, job="report"),
     "celery": Program(
         {"tasks.py": TASKS}, "celery -A tasks --broker memory:// worker --concurrency 1", writes=REPORT, job="report"
     ),

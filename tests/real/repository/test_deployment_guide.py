@@ -1,4 +1,4 @@
-"""Run the files and commands of the deployment guide under real servers.
+"""Run the files and commands of frameworks.md and deployment.md under real servers.
 
 Differences from the page: paths are temporary, servers listen on Unix sockets or loopback, and waits are shorter.
 """
@@ -16,11 +16,14 @@ from pathlib import Path
 import pytest
 
 import coord
+from real.repository import deployment_commands as printed
 from real.repository.deployment_commands import (
+    FACTORY_WORKER,
+    FASTAPI,
     GUNICORN,
     LOCAL_COMMANDS,
-    PAGE,
-    REMOTE_COMMAND,
+    MIGRATING_FASTAPI,
+    MIGRATING_WSGI,
     SETTINGS,
     UVICORN,
     WORKER,
@@ -31,8 +34,11 @@ from support.ports import free_port
 from support.server import Server
 from support.waiting import MAX_WAIT, until
 
-MAIN, DJANGO_JOBS, DJANGO, FLASK, FACTORY, TASKS = blocks(PAGE.replace('"0 2 * * *", tz="Europe/Berlin"', "1"))
-_, KEYGEN, CONTAINER = blocks(read("containers"), "sh")
+DJANGO_JOBS, FLASK, FACTORY, TASKS = (
+    code.replace('"0 2 * * *", tz="Europe/Berlin"', "1")
+    for code in (printed.DJANGO_JOBS, printed.FLASK, printed.MIGRATING_FACTORY, printed.TASKS)
+)
+_, KEYGEN, CONTAINER, REMOTE_COMMAND = blocks(read("kubernetes"), "sh")
 JOBS = """
 import os
 
@@ -96,9 +102,10 @@ def check_clean_exit(server: Server) -> None:
     assert "Traceback" not in server.log()
 
 
-def test_the_fastapi_service(workdir: Path) -> None:
+@pytest.mark.parametrize("code", [FASTAPI, MIGRATING_FASTAPI], ids=["plain", "migrating"])
+def test_the_fastapi_service(workdir: Path, code: str) -> None:
     httpx = pytest.importorskip("httpx")
-    with start_uvicorn(workdir, replace(MAIN, {'"report", 10': '"report", 1', "timeout=5": "timeout=0.5"})) as server:
+    with start_uvicorn(workdir, replace(code, {'"report", 10': '"report", 1', "timeout=5": "timeout=0.5"})) as server:
         wait_for_workers(server)
         with (
             coord.open(data_dir=workdir / "shared", registry=None) as here,
@@ -119,7 +126,7 @@ def test_django_migrates_before_it_runs_the_job(workdir: Path) -> None:
     pytest.importorskip("django")
     (workdir / "shop").mkdir()
     jobs = DJANGO_JOBS + JOBS
-    for name, code in {"settings.py": SETTINGS, "shop/jobs.py": jobs, "wsgi.py": DJANGO}.items():
+    for name, code in {"settings.py": SETTINGS, "shop/jobs.py": jobs, "wsgi.py": MIGRATING_WSGI}.items():
         (workdir / name).write_text(code)
     with start_gunicorn(workdir, "gunicorn", "wsgi", PYTHONUNBUFFERED="1") as server:
         assert job_pid(server) != server.process.pid
@@ -138,10 +145,12 @@ def test_a_gunicorn_worker_runs_the_job_of_flask(workdir: Path) -> None:
         check_clean_exit(server)
 
 
-def test_the_dedicated_worker_runs_the_job_of_the_factory(workdir: Path) -> None:
+@pytest.mark.parametrize("line", [WORKER.splitlines()[-1], FACTORY_WORKER])
+def test_the_dedicated_worker_runs_the_job_of_flask(workdir: Path, line: str) -> None:
     pytest.importorskip("flask")
+    (workdir / "app.py").write_text(FLASK + JOBS)
     (workdir / "shop.py").write_text(FACTORY + JOBS)
-    with Server(workdir, *shlex.split(WORKER.splitlines()[-1])) as server:
+    with Server(workdir, *shlex.split(line)) as server:
         assert job_pid(server) == server.process.pid
         wait_for_key(workdir / "shared", "reports/last")
         check_clean_exit(server)
@@ -174,10 +183,10 @@ def test_one_variable_moves_the_service_to_postgresql(workdir: Path, harness: Ha
 def test_the_data_of_the_image_outlives_its_container(workdir: Path) -> None:
     """Runs the Dockerfile's command with its variables, twice, in new directories that share only the volume."""
     pytest.importorskip("flask")
-    (dockerfile,) = blocks(read("containers"), "dockerfile")
+    (dockerfile,) = blocks(read("deployment"), "dockerfile")
     instructions = dict(re.findall(r"^(ENV|CMD) (.+)", dockerfile, re.MULTILINE))
     (volume,) = re.findall(r"install -d -o app (\S+)", dockerfile)
-    assert f"volume at `{volume}`" in read("containers")
+    assert f"volume at `{volume}`" in read("deployment")
     variables = variables_of(replace(instructions["ENV"], {f"={volume}/": f"={workdir}/"}))
     command = server_command(replace(shlex.join(json.loads(instructions["CMD"])), {" --bind 0.0.0.0:8000": ""}))
     route = '@app.get("/")\ndef count():\n    return str(here.config.update("n", lambda n: n + 1, default=0))\n'
@@ -197,11 +206,9 @@ def test_the_first_container_starts_a_group(workdir: Path) -> None:
     seeds = {"orders-coord:7400": f"localhost:{port}"}
     variables = variables_of(replace(CONTAINER, {"/state/coord": "state", "0.0.0.0:9464": metrics, **seeds}))
     variables["COORD_BIND"] = f"tcp://127.0.0.1:{port}"
-    # The migration would wait up to 70 s for the first lock of the new group.
-    code = replace(MAIN, {"lifespan=migrate": ""})
     secret = run_shell(KEYGEN + "printenv COORD_SECRET", workdir).split()[-1]
     with (
-        start_uvicorn(workdir, code, COORD_SECRET=secret, **variables) as server,
+        start_uvicorn(workdir, FASTAPI, COORD_SECRET=secret, **variables) as server,
         httpx.Client(base_url=f"http://{metrics}", timeout=MAX_WAIT, trust_env=False) as web,
     ):
         wait_for_workers(server)

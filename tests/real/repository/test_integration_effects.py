@@ -1,6 +1,6 @@
 """Checks the effects that the guides promise for frameworks, workers and the mounted dashboard.
 
-test_deployment_guide.py runs the servers of deployment.md.
+test_deployment_guide.py runs the servers of frameworks.md.
 """
 
 # ruff: noqa: F811
@@ -15,7 +15,14 @@ from pathlib import Path
 import pytest
 
 from real.contrib.serving.setups import start_redis
-from real.repository.deployment_commands import SETTINGS
+from real.repository.deployment_commands import (
+    DJANGO_JOBS,
+    FLASK,
+    MIGRATING_FACTORY,
+    MIGRATING_FASTAPI,
+    MIGRATING_WSGI,
+    SETTINGS,
+)
 from real.repository.guide_programs import (  # noqa: F401
     CONSOLE,
     LIFESPAN,
@@ -34,9 +41,9 @@ from support.slow import slow, slow_after
 from support.waiting import until
 
 MIGRATIONS = {
-    "fastapi": ("async def migrate", LIFESPAN),
-    "flask": ("def create_app", "create_app()\nprint('started')\ninput()"),
-    "django": ('call_command("migrate")', "print('started')\ninput()"),
+    "fastapi": (MIGRATING_FASTAPI, LIFESPAN),
+    "flask": (MIGRATING_FACTORY, "create_app()\nprint('started')\ninput()"),
+    "django": (MIGRATING_WSGI, "print('started')\ninput()"),
 }
 
 UVICORN = " ".join(["uvicorn app:application --uds socket", *UVICORN_OPTIONS])
@@ -45,11 +52,11 @@ UVICORN = " ".join(["uvicorn app:application --uds socket", *UVICORN_OPTIONS])
 @pytest.mark.parametrize("framework", slow(*MIGRATIONS))
 def test_a_worker_waits_for_the_migration_of_another(host, here, framework):
     pytest.importorskip(framework)
-    text, ending = MIGRATIONS[framework]
+    code, ending = MIGRATIONS[framework]
     Path("shop").mkdir()
     Path("settings.py").write_text(SETTINGS)
     with here.lock("migrate"):
-        worker = host.start("-c", snippet("deployment", text) + ending, COORD_DATA_DIR="shared")
+        worker = host.start("-c", code + ending, COORD_DATA_DIR="shared")
         await_waiter()
         assert "migrating" not in worker.errors and worker.output == ""
     until(lambda: "started" in worker.output, "the worker loads")
@@ -59,9 +66,9 @@ def test_a_worker_waits_for_the_migration_of_another(host, here, framework):
 
 #: The start of each command in the table of workers, and the file and the snippet that it names.
 WORKERS = {
-    "coord worker app:app": ("app.py", "Coord(here, app)  # jobs run"),
-    "coord worker main:here": ("main.py", "async def migrate"),
-    "python manage.py coord worker": ("shop/jobs.py", "def clear_sessions"),
+    "coord worker app:app": ("app.py", FLASK),
+    "coord worker main:here": ("main.py", MIGRATING_FASTAPI),
+    "python manage.py coord worker": ("shop/jobs.py", DJANGO_JOBS),
 }
 
 
@@ -69,11 +76,11 @@ WORKERS = {
 def test_each_command_for_a_dedicated_worker_runs_the_job(host, here, line):
     for module in "django", "fastapi", "flask":
         pytest.importorskip(module)
-    name, text = WORKERS[line]
+    name, code = WORKERS[line]
     Path("shop").mkdir()
     Path("settings.py").write_text(SETTINGS)
     Path("manage.py").write_text("import django.core.management as management\nmanagement.execute_from_command_line()")
-    Path(name).write_text(re.sub(r'"0 2 \* \* \*"|(?<="report", )10', "1", snippet("deployment", text)))
+    Path(name).write_text(re.sub(r'"0 2 \* \* \*"|(?<="report", )10', "1", code))
     variables = {"COORD_DATA_DIR": "shared", "COORD_SERVE": 0, "DJANGO_SETTINGS_MODULE": "settings"}
     program, *arguments = inline("deployment", line).split()
     if program == "python":
@@ -82,7 +89,7 @@ def test_each_command_for_a_dedicated_worker_runs_the_job(host, here, line):
     until(lambda: "reports/last" in here.config or "sessions/deleted" in here.config, "the job runs")
     if program == "python":
         assert "sessions/clear" in host.run(
-            *inline("deployment", "python manage.py coord job").split()[1:], **variables
+            *inline("frameworks", "python manage.py coord job").split()[1:], **variables
         )
     assert worker.terminate() == 0
     assert "migrating" not in worker.errors, "the worker runs no lifespan"

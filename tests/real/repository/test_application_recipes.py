@@ -1,0 +1,162 @@
+"""Checks the leader loops, locks, flags and dashboards of frameworks.md, and the recipes for factories and daemons."""
+
+# ruff: noqa: F811
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from real.health.daemon_programs import PROGRAM
+from real.health.hosts import get
+from real.repository import deployment_commands as printed
+from real.repository.guide_programs import OPENING, console, here, host, snippet, start  # noqa: F401
+from real.repository.test_integration_effects import DJANGO_SITE, write_coordination
+from support.command_line import parsed, run
+from support.pages import ROOT, blocks, inline, read
+from support.ports import free_port
+from support.waiting import until
+
+#: Each application defines `get` and `post`, which return a response, and `log_in`.
+FASTAPI = f"""
+{printed.FASTAPI}
+{printed.PLAIN_ENDPOINT}
+{printed.FASTAPI_DASHBOARD}
+from fastapi import Request
+from fastapi.testclient import TestClient
+from starlette.middleware.sessions import SessionMiddleware
+app.add_middleware(SessionMiddleware, secret_key="test")
+@app.post("/login")
+def login(request: Request, is_admin: bool):
+    request.session.update(user="ada", is_admin=is_admin)
+client = TestClient(app).__enter__()
+get = client.get
+post = client.post
+log_in = lambda is_admin: post(f"/login?is_admin={{is_admin}}")
+"""
+FLASK = f"""
+{printed.FLASK}
+{printed.FLASK_DASHBOARD}
+app.secret_key = "test"
+client = app.test_client()
+get = client.get
+post = client.post
+def log_in(is_admin):
+    with client.session_transaction() as stored:
+        stored.update(user="ada", is_admin=is_admin)
+"""
+DJANGO = f"""
+{DJANGO_SITE.replace("MOUNT", "")}
+{printed.DJANGO_JOBS}
+{printed.DJANGO_VIEWS}
+{printed.DJANGO_DASHBOARD}
+urlpatterns.append(path("charge/<customer>", charge))
+post = client.post
+log_in = lambda is_admin: client.force_login(User.objects.create(username=str(is_admin), is_superuser=is_admin))
+"""
+APPLICATIONS = {"fastapi": FASTAPI, "flask": FLASK, "django": DJANGO}
+
+
+def application(framework: str) -> str:
+    pytest.importorskip(framework)
+    if framework == "fastapi":
+        pytest.importorskip("httpx")
+        pytest.importorskip("itsdangerous")
+    return APPLICATIONS[framework].replace("timeout=5", "timeout=0.5").replace("wait(5)", "wait(0.05)")
+
+
+@pytest.mark.parametrize("framework", APPLICATIONS)
+def test_a_view_takes_the_lock_and_sees_the_flag_of_the_script(here, console, start, framework):
+    web = console(application(framework))
+    charge = "post('/charge/ada').text.replace(' ', '').strip()"
+    with here.lock("customer/ada"):
+        assert web.ask("post('/charge/ada').status_code") in ("500", "503", "LockTimeout")
+    until(lambda: web.ask(charge) == repr('{"charged":"ada"}'), "the request gets the lock")
+    start(printed.SCRIPT).wait()
+    assert web.ask(charge) == repr('{"charged":null}')
+
+
+def test_a_plain_endpoint_takes_the_same_lock(here, console):
+    web = console(application("fastapi"))
+    with here.lock("customer/ada"):
+        assert web.ask("post('/refund/ada').status_code") == "503"
+    until(lambda: web.ask("post('/refund/ada').json()") == "{'refunded': 'ada'}", "the request gets the lock")
+
+
+@pytest.mark.parametrize("framework", APPLICATIONS)
+def test_only_an_admin_sees_the_dashboard_and_its_flags(here, console, framework):
+    here.config["flags/charging"] = True
+    web = console(application(framework))
+    assert web.ask("get('/coord/coord-settings.json').status_code") == "403"
+    web.ask("log_in(False)")
+    assert web.ask("get('/coord/').status_code") == "403"
+    web.ask("log_in(True)")
+    assert web.ask("'<title>' in get('/coord/').text") == "True"
+    assert "charging" in web.ask("get('/coord/coord-settings.json').text")
+
+
+def test_the_metrics_port_shows_the_dashboard(host):
+    port = free_port()
+    name, _, value = inline("frameworks", "COORD_METRICS=").replace("9464", str(port)).partition("=")
+    host.start("-c", OPENING + "here.wait()", **{name: value})
+    until(lambda: "<title>" in str(get(port, "")), "the port serves the page")
+
+
+@pytest.mark.parametrize("framework", ["flask", "django"])
+def test_the_leader_loop_runs(start, framework):
+    assert start(application(framework) + "here.wait()").read().endswith("polls for orders")
+
+
+@pytest.mark.parametrize("context", ["app.app_context()", "current_app.app_context()"])
+def test_each_iteration_of_flasks_leader_loop_has_its_own_context(start, context):
+    counter = 'g.count = g.get("count", 0) + 1; print(g.count, '
+    code = application("flask").replace("print(here.name, ", counter) + "here.wait()"
+    code = "from flask import current_app, g\n" + code
+    program = start(code.replace("with app.app_context()", f"with {context}"))
+    assert [program.read().split()[0] for _ in range(2)] == ["1", "1"]
+
+
+def test_a_factory_takes_its_interval_and_its_switch_from_the_configuration(here, console):
+    pytest.importorskip("flask")
+    write_coordination()
+    code = "import sys; sys.path.insert(0, '.')\n" + snippet("integrations", "# feeds.py")
+    shell = console(code + "create_app(POLL=True)\nhere.config.get('poller')")
+    console(code + "create_app(FETCH_SECONDS=3600)\ncreate_app(FETCH_SECONDS=1)\nhere.start()")
+    first = until(lambda: here.config.get("feeds/fetched"), "the job runs")
+    until(lambda: here.config["feeds/fetched"] != first, "the job has the second interval")
+    assert here.election("poller").leader() is None, "neither the shell nor the worker without the switch campaigns"
+    shell.ask("here.start()")
+    until(lambda: "poller" in here.config, "the worker with the switch leads")
+
+
+def start_daemons(start, code):
+    """Return the active daemon and its standby."""
+    active = start(code)
+    until(lambda: "sends the alerts" in active.output, "the first daemon leads")
+    standby = start(code)
+    until(lambda: any(row["candidates"] for row in parsed("election", "ls", "-d", "shared")), "a standby")
+    return active, standby
+
+
+def test_a_daemon_exits_after_one_term(start):
+    active, standby = start_daemons(start, PROGRAM.replace("election.run(send_alerts)", snippet("daemon", "lead_once")))
+    assert run("election", "transfer", "alerts", "-d", "shared").returncode == 0
+    active.wait(code=0)
+    assert standby.read().endswith("sends the alerts")
+
+
+def test_a_daemons_schedule_follows_the_active_host(start):
+    schedule = snippet("daemon", "def send_digest", {'"0 8 * * *"': "1"})
+    active, standby = start_daemons(start, PROGRAM.replace("election.run(", f"{schedule}\nelection.run("))
+    runs = active.output.count("digest")
+    until(lambda: active.output.count("digest") >= runs + 3, "the active host runs the job")
+    assert standby.output == ""
+    active.terminate()
+    until(lambda: "digest" in standby.output, "the new active host runs the job")
+
+
+def test_the_commands_of_the_example_applications_match_their_files():
+    files = (Path("fastapi_app/main.py"), Path("django_app/manage.py"))
+    for block, path in zip(blocks(read("example-apps"), "sh"), files, strict=True):
+        assert block.strip() in (ROOT / "examples" / path).read_text(encoding="utf-8")

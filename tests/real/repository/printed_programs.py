@@ -47,7 +47,7 @@ def last_line(block):
 
 README = blocks((ROOT / "README.md").read_text(encoding="utf-8"))[0]
 (WORKER,) = blocks(read("tutorial"))
-LEADER, SECOND_LOOP, _ = blocks(read("elections"))
+LEADER, SECOND_LOOP, *_ = blocks(read("elections"))
 NIGHTLY, WEBHOOKS = blocks(read("schedules"))
 # A lock during the start makes an outage harder to survive, so the programs that can have one do.
 FASTAPI = deployment.MIGRATING_FASTAPI

@@ -59,7 +59,28 @@ class Coordinator:
 
     `async with` starts and stops the coordinator. A coordinator that was already running is left running. Async
     callbacks and hooks run on the event loop that started the coordinator. After that event loop ends, they run on the
-    next event loop that uses the coordinator.
+    next event loop that uses the coordinator. If no event loop is open, async election hooks and health checks fail,
+    and other async callbacks wait for the next event loop. coord logs a message in both cases.
+
+    The constructor wraps a synchronous coordinator, and the plugins accept both kinds. A handle from `from_env` or
+    `open` can be restarted on a new event loop, as FastAPI's `TestClient` does for each test. Until the first awaited
+    call has started a lazy or forked handle, `session.state` is SUSPENDED and `config.age()` is infinite.
+
+    A coroutine function is treated as follows:
+
+    - As `on_revoked` or `on_jeopardy`, it runs to completion before the lock is released.
+    - As `healthcheck`, it is awaited for each check, so a blocked event loop also stops the session's renewal. A
+      process that uses only `sync` has no event loop, and needs a regular function.
+    - As `callback` or `on_end` of a watch, and in `observe`, `party.watch`, `session.on_change` and `on_stuck`, it is
+      called for one event at a time and in order. It does not delay other callbacks.
+    - It is rejected with TypeError by `hold.on_lost`, as `work` of `transactions.register`, and as a function that
+      computes a name.
+
+    Waiting for a write, a lock, a release or a watch event occupies no thread. Neither does a read that the worker
+    answers from memory, or a `leader_only` call once the group has answered the process's campaign. Other short calls
+    use the coordinator's own pool of 32 threads. Their `timeout`, or `default_timeout`, includes the wait for a free
+    thread. `lead`, `wait`, `wait_ready`, barriers, parties, election observers and each owned shard get a dedicated
+    thread, so they cannot exhaust the pool.
     """
 
     def __init__(self, sync: coordinators.Coordinator | Coordinator, *, timeout: float | timedelta = 30.0) -> None:

@@ -69,6 +69,13 @@ class ConfigMap(MutableMapping[str, Any]):
     return. With `linearizable=True`, a read first contacts a quorum. Writes block until a quorum has stored them on
     disk.
 
+    `len`, `keys` and iteration include coord's own keys under "coord/", such as every job record. To copy the map, use
+    `dict(config.items())`. `dict(config)` reads each key separately, and raises KeyError if another process deletes a
+    key meanwhile.
+
+    A read from memory does not starve concurrent work. With `coord.aio`, every read lets other tasks run. Under gevent,
+    every 100th read lets other greenlets run.
+
     A write that times out raises `Unavailable` if it definitely had no effect, and `OutcomeUnknown` if it may have
     taken effect. Writes can also raise `QuotaExceeded` and `QueueFull`. Any call can raise `ClosedError`, `ForkedError`
     or `StorageError`.
@@ -112,6 +119,7 @@ class ConfigMap(MutableMapping[str, Any]):
             Unavailable without a quorum.
         max_age: include every write that finished more than this many seconds before the call. If `age()` is higher,
             the read waits up to `max_age` seconds for the leader to confirm the local copy, then raises TooStale.
+            A value shorter than a round trip, such as 0, fails even in a healthy group. Use `linearizable` instead.
         min_revision: wait until the local copy includes this revision. Raises Unavailable on timeout.
         """
         encoded = self._caller.config_as_of(linearizable, timeout, max_age, min_revision).value(key)
@@ -218,7 +226,12 @@ class ConfigMap(MutableMapping[str, Any]):
         ttl: delete the key after at least this many seconds. A put without `ttl` clears an earlier TTL. On one host,
             the time runs only while a process is using the group, so a key does not expire between two scripts. With
             several members, it runs only while the group has a leader. On PostgreSQL and etcd, it also runs while no
-            process does.
+            process does. To enforce a deadline across such gaps, store it in the value, and compare it with the clock.
+
+        An ephemeral key stays ephemeral if its owner writes it with a plain `put`. To make it an ordinary key, delete
+        it and then put it again, in two separate writes. Any process may delete it, and the next writer can create it
+        as either kind. An ordinary key that is written with `ephemeral=True` becomes ephemeral, and belongs to the
+        writer's session.
 
         Raises Conflict if the key is ephemeral and belongs to another live session.
         """
@@ -257,6 +270,9 @@ class ConfigMap(MutableMapping[str, Any]):
         self, key: str, ttl: float | timedelta, *, revision: int | None = None, timeout: float | timedelta | None = None
     ) -> None:
         """Make `key` expire `ttl` seconds from now, which may extend or shorten its TTL.
+
+        By the time of the call, the key may have expired and been recreated by another process. To renew only the
+        version that you wrote, pass `revision`.
 
         The value and revision do not change, and watches get no event. Raises Conflict if the key does not exist, is
         not at `revision`, or is ephemeral and belongs to another live session.
@@ -431,23 +447,40 @@ class ConfigMap(MutableMapping[str, Any]):
         initial: first report the existing keys as put events, then the changes.
         conflate: if true, a slow reader gets only the latest change of each key. If the member had to catch up from a
             snapshot, the reader gets only the resulting differences. If false, the watch delivers every change, or
-            raises `Compacted` if it cannot.
+            raises `Compacted` if it cannot. That happens if the reader falls more than 10,000 events behind, or if its
+            member had to catch up from a snapshot.
         from_revision: report the changes from this revision on (inclusive) instead of the existing keys. Raises
-            `Compacted` if that history is no longer available.
+            `Compacted` if that history is no longer available. Each member keeps a limited history, and a restarted
+            member has only the changes since its last snapshot.
         timeout: end the iteration after this many seconds without an event. If the existing keys are still arriving
             over a slow link, the iteration raises `Unavailable` instead.
         callback: called with each event, one at a time, on a callback thread. Exceptions are logged and the watch
-            continues.
-        exact: watch only the key `prefix` itself.
+            continues. A coordinator's watch callbacks share that thread, so a callback that hangs stops the others.
+            When it has kept later calls waiting for 10 s, coord logs its stack once.
+        exact: watch only the key `prefix` itself. Except on etcd, a client still receives the keys that start with
+            that key, and discards them.
         on_end: called once on the callback thread when the watch has ended, after the last `callback`. It receives
             None after `close`, or when a watch without a `callback` is garbage-collected. Otherwise it receives the
             error, such as `Compacted` or `ClosedError`. It is not called if `watch` itself raises.
         retry: if the group is unavailable, log a warning and return instead of raising `Unavailable`. The watch then
             opens when the group is back, and passes a later permanent error to `on_end`. It needs a `callback`.
 
+        A retried watch with `initial=False` misses the changes before it opens, unless you pass `from_revision`. The
+        first attempt raises a permanent error or `Compacted`. After a later attempt, such an error is logged and closes
+        the watch. `close` or a stop ends the retries, and a restart does not resume them. After a fork, both processes
+        continue to retry, but a child of `multiprocessing` first waits until it uses its coordinator.
+
         In a leader or shard function, an iteration without a `timeout` ends if `stopping` is set and the watch is
         quiet, which takes 2 to 20 s. It raises `ClosedError` at a stop, and `LeadershipLost` otherwise. That error is
-        not a failure.
+        not a failure. The code after the loop does not run, so put any cleanup in a `finally` clause. For a quicker
+        handover, close the watch from another thread. These iterations keep waiting instead:
+
+        - The watch was opened after `stopping` was set, as in a cleanup. If your function does slow work before it
+          opens a watch, check `stopping` before the loop.
+        - The function is cleaning up, because it has already found `stopping` set or has caught that error.
+        - The iteration is in a `lead` block, in a job, or in a thread that the function has started.
+        - The iteration is in a `leader_only` call, which may finish unless the leadership is lost. Its caller then
+          receives the error.
         """
         with suggesting_retry(self._caller):
             return watch_keys(

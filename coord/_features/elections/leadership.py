@@ -91,6 +91,16 @@ class Leadership(Hold):
     The `stopping` event is set when the leader's work must stop, because leadership was lost or is being
     transferred, or the candidate resigned or was closed. Unless it was lost, leadership is held until the work has
     stopped. The `lost` event is set when the term has ended for any reason.
+
+    After a loss, each blocked call of a synchronous leader or shard function ends within about 2 s, so that the
+    function can check `stopping`. These calls keep their full timeouts:
+
+    - Calls after the function has seen the loss, because it is then cleaning up.
+    - Cleanup in `on_revoked`, or during an exception. Releases still time out early after an unnoticed loss or a
+      LeadershipLost, and continue in the background.
+    - A `once` job that has started, including its record, and the commit of a database transaction.
+    - Waits for a watch that has a `timeout`, a barrier, a future, or room below `max_pending`.
+    - Calls in a `lead` block, on another coordinator, or in threads and tasks that the function has started.
     """
 
     _state_type = _LeadershipState

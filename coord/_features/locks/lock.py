@@ -130,6 +130,19 @@ class Lock:
     Concurrent `with` blocks on one handle also exclude each other. Each block has its own request and token, and
     releases exactly that hold, even if it ends on another thread. Requests are granted by priority, then in order of
     arrival.
+
+    You can therefore share one module-level handle between requests, and hold a lock in a generator that runs on a
+    thread pool, such as a FastAPI dependency. For custom thread pools and direct calls of `__exit__`, see the rules
+    for matching `with` blocks in docs/internals/design.md.
+
+    A caller that would wait for its own `with` block gets AlreadyHeld. For a synchronous call on an event loop, the
+    blocks of other tasks on that loop count too. A shared lock can be acquired again inside its own block through
+    another handle. If that request has no timeout and is queued behind a writer, it raises AlreadyHeld, because the
+    writer is waiting for the outer block.
+
+    A signal handler, such as Celery's soft time limit, can raise on any line. The hold of a `with lock` statement or a
+    decorator still ends with its block. With `acquire`, an `ExitStack` or a direct call of `__enter__`, the lock stays
+    held if the exception skips the release.
     """
 
     def __init__(

@@ -126,6 +126,6 @@ def warn_about_dropped(lock: str) -> None:
         "dropped stream",
         "Lock %r is still held by a generator, although its streamed response has ended early. Starlette does not "
         "close a generator when the client leaves, so the lock stays held until a garbage collection. Close "
-        'the generator when the response ends, as in "Streamed responses" in docs/guides/locks.md.',
+        'the generator when the response ends, as in "Streamed responses" in docs/guides/asyncio.md.',
         lock,
     )

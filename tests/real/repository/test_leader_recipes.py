@@ -18,7 +18,8 @@ from support.node_group import STEADY, campaign_now
 from support.pages import blocks, read
 from support.waiting import MAX_WAIT, until
 
-TASKS, CHECKPOINT, REQUESTS = blocks(read("leader-recipes"))
+#: test_guide_effects.py runs the earlier recipes, which need several processes.
+*_, TASKS, CHECKPOINT, REQUESTS = blocks(read("leader-recipes"))
 
 
 @pytest.fixture

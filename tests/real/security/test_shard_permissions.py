@@ -1,4 +1,4 @@
-"""The permissions that docs/reference/shard-details.md lists for shards are sufficient."""
+"""The permissions that docs/guides/shards.md lists for shards are sufficient."""
 
 from __future__ import annotations
 

@@ -182,7 +182,7 @@ def test_an_async_generator_that_a_task_still_uses_is_not_reported(here, warning
 @versions
 @pytest.mark.parametrize("generate", [rows, async_rows])
 def test_the_manuals_response_releases_the_lock(here, warnings, version, generate):
-    manual = (Path(__file__).parents[4] / "docs/guides/locks.md").read_text(encoding="utf-8")
+    manual = (Path(__file__).parents[4] / "docs/guides/asyncio.md").read_text(encoding="utf-8")
     names = {}
     exec(re.search(r"## Streamed responses.*?```python\n(.*?)```", manual, re.DOTALL)[1], names)
     response = names["ClosingResponse"](generate(here))

@@ -63,7 +63,7 @@ class Coordinator:
     and other async callbacks wait for the next event loop. coord logs a message in both cases.
 
     The constructor wraps a synchronous coordinator, and the plugins accept both kinds. A handle from `from_env` or
-    `open` can be restarted on a new event loop, as FastAPI's `TestClient` does for each test. Until the first awaited
+    `open` can be restarted on a new event loop, as FastAPI's test client does for each test. Until the first awaited
     call has started a lazy or forked handle, `session.state` is SUSPENDED and `config.age()` is infinite.
 
     A coroutine function is treated as follows:

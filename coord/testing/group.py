@@ -85,6 +85,18 @@ class Group:
     (`coord.testing.QUICK`). In virtual time, everything runs on the calling thread. Calls to the group and its nodes
     advance simulated time until they complete, so tests run quickly, and the same `seed` reproduces the same run.
 
+    Only blocking calls advance virtual time, so use `wait_until` instead of polling with local reads. Event loops do
+    not advance it, and other threads get a RuntimeError. Callbacks run in your thread, one at a time for each member,
+    and may block. `concurrent.futures.wait` and `as_completed` raise an error. So does a wait without a timeout, after
+    600 virtual seconds.
+
+    Schedules run as virtual time advances, and the simulated wall clock starts at 2026-01-01 00:00 UTC. Every heartbeat
+    is simulated, so one virtual hour takes several real seconds. Use short intervals in tests. Virtual time does not
+    run the periodic tasks of coord's background thread, so it logs no problems, outages or unserved work.
+
+    Everything above the network and the disk is production code. The group does not simulate membership changes,
+    sockets, encryption, disk faults, clock drift, signals, forks or follower commit.
+
     Methods accept a member's name or its `coord.Node`. They raise KeyError for an unknown member, RuntimeError for an
     operation that is not possible in the current state, and ValueError for an invalid value. A wait that times out
     raises TimeoutError, whose message includes the state of the group.

@@ -33,6 +33,10 @@ def in_memory(coordinator: Coordinator | aio.Coordinator, *, serve: bool = True)
     Scheduled jobs run only when they are called or triggered, so that a test does not depend on the time of day.
     Transactions are recovered only by `transactions.resolve`, so no background thread connects to a database.
     Declaring a function as an election hook again replaces the hooks that earlier blocks have declared with it.
+    If a test creates a candidate that has no hooks, close it at the end of the test.
+
+    A test may replace `open` with `mock_open` around calls of coord. Outside this block, the first call imports
+    `prometheus_client`, and that import fails under such a mock. Import it at the top of the test module.
 
     serve: whether leader hooks, `leader_only` loops and shard functions run. By default they start with the first use
         of the coordinator, such as a lock. With False, not even `start()` or a plugin starts them.

@@ -102,6 +102,28 @@ class Job(Protocol[JobResult, JobParameters]):
 
     A call runs the job unless it has already completed for the current period. It returns the function's result, or
     None if it did not run the function. Pass `key="..."`, or `due=...` for a schedule, to run a different period.
+    Calling a scheduled job runs it in the caller's thread, and exceptions propagate to the caller. The job's lock,
+    `attempts` and `retry` apply to such a call, but `grace` does not.
+
+    A job's name must be 1 to 200 bytes long in UTF-8. Wrong arguments raise TypeError when the job is called, not when
+    Celery or APScheduler accepts the call. They do not count as an attempt. If a plain call skips a key that has
+    failed, it only logs a warning, at most once a minute.
+
+    A method can be a `once` job, and `billing.charge.run()` is bound like `billing.charge()`. Put `@here.once` above
+    `@classmethod` or `@staticmethod`. All instances share the job, unless the name is a function of `self`. To schedule
+    a method, bind it first, as in `here.schedule("billing", 3600)(billing.charge)`.
+
+    `sys.exit(0)` counts as a failure, because a SIGTERM handler may make the same call in the middle of a run. Return
+    instead, and invoke a click command with `standalone_mode=False`. In a scheduled run, `sys.exit` does not stop the
+    process.
+
+    With `lock_per_key`, a KeyboardInterrupt is not recorded as a failure. The run is listed as interrupted, uses up one
+    of the `attempts`, and can be repeated immediately. The retry delay applies from the second interruption of a key.
+    An asyncio cancellation is an ordinary failure, even if `asyncio.run` cancels the task because of Ctrl-C.
+
+    A run that has lost the job's lock, for any reason, does not start its function afterwards. If the function has
+    already started, its synchronous calls to acquire another lock of the same coordinator raise LockLost, and a wait in
+    progress ends within a second.
 
     In annotations, write `Job`, `Job[Result]` or `Job[Result, [Parameter, ...]]`.
     """
@@ -162,6 +184,9 @@ class Job(Protocol[JobResult, JobParameters]):
         The job's function may call this to process everything since then. The run in progress does not count, so the
         result is earlier than `due`, except in a backfill or in the repeat of a completed run. The read is
         linearizable, and raises the errors of `ConfigMap.get`. Raises TypeError for a `once` job.
+
+        The result outlasts the run's record and changes of the timetable. Due times more than an hour in the future
+        come from a wrong clock, and are ignored.
         """
         ...
 

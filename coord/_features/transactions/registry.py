@@ -65,6 +65,8 @@ class Transactions:
             `Engine`. The function is called every few seconds in one of the workers that have registered the resource.
             Each connection is then closed, or returned to its pool. While `connect` fails or reaches a standby, this
             worker logs a warning, leaves recovery to the other workers, and keeps trying.
+            Pass `pool.connection`, `pool.getconn` or `engine.connect` directly, not wrapped in a `lambda`. A gunicorn
+            master with `--preload` also calls `connect`, so do not share a pool across the fork.
         mode: the mode that is passed to `enlist`.
         work: for three-phase commit, on a `coord.Node`. `work(connection, argument)` performs the work that another
             member requested with `call`, on one of four additional threads. An exception is a vote to abort.
@@ -138,7 +140,11 @@ class Transactions:
         """Resolve a transaction, and return its status.
 
         If the transaction is undecided, it is aborted. Its branches are then finished, but only at resources that are
-        registered in this process.
+        registered in this process. Each resource's `connect` is called on the calling thread, and the resource is
+        skipped if the returned connection is already in a transaction.
+
+        While its session is valid, a process can query the outcomes of its last 64 transactions that raised
+        TransactionInDoubt.
 
         An intent remains unresolved if its database is unreachable, or if it came from a backup and the database has no
         row for it. `timeout` does not apply to database calls.

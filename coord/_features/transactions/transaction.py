@@ -66,6 +66,26 @@ class DistributedTransaction(Transaction):
         name: the resource's name, which must be the same in all workers and in `Transactions.register`.
         mode: "prepare", "marker" (for at most one resource), or "best effort" (for any object with `commit()` and
             `rollback()`). None selects "prepare" if the resource type supports it, and otherwise "marker".
+
+        On PostgreSQL, a `ROLLBACK`, a `COMMIT` or `set_isolation_level()` in the block raises HeuristicMixed. coord
+        cannot distinguish `RESET ALL` from a `ROLLBACK`, so reset settings individually. A psycopg connection can use
+        pipeline mode inside the block, but not when you enlist it or when the transaction commits.
+
+        `SET LOCAL ROLE` works in the block. In "prepare" mode, coord resets the role before it prepares the
+        transaction. The server then logs an error that contains `coord: harmless`. Deferred triggers still run under
+        your role.
+
+        On SQLite, `PRAGMA synchronous` must be at least `FULL`, and coord creates a temporary table named
+        `coord_transaction`. `commit()`, `rollback()`, `close()` or `executescript()` in the block raises
+        HeuristicMixed. So does continuing after an error that made SQLite roll back, such as a full disk, because coord
+        cannot distinguish that rollback from a commit.
+
+        A SQLAlchemy Session is flushed before the transaction is prepared, and is usable again after any failure. If it
+        has read from a second engine, call its `commit()` or `rollback()` before you enlist it. Run statements such as
+        `SET LOCAL` after `enlist`, not in an `after_begin` hook. Errors in its commit event handlers are logged.
+
+        Django's `on_commit` hooks run in the order of enlistment, and their exceptions propagate as with `atomic()`. If
+        the connection is lost after the decision, coord reconnects once to commit the branch before it runs the hooks.
         """
         self._caller.require("transactions")
         self._check_open()
@@ -105,6 +125,17 @@ class DistributedTransaction(Transaction):
         Raises TransactionAborted if nothing was committed, and TransactionInDoubt if the outcome is atomic but unknown.
         Raises HeuristicMixed if only a part may have committed, and OutcomeUnknown if the only participant did not
         respond to its commit.
+
+        After an interrupt such as Ctrl-C, the call waits up to 2 s for the group's decision, and commits or rolls back
+        accordingly. It then waits up to 2 s for the group to record that, and raises the interrupt. The database calls
+        have no time limit, because a connection may be usable only on its own thread. If a branch may be prepared, a
+        warning with the transaction's ID is therefore logged first. A second interrupt ends these steps immediately.
+
+        If the interrupted database call had already run for 0.5 s, the database counts as hanging, and its branch is
+        left to recovery. If Ctrl-C or a stop has interrupted such a call during the final commit or rollback, the other
+        prepared branches are left to recovery too, and the commit hooks are skipped, so that the exit is prompt. A
+        warning names the branches that are left. Branches that are not prepared are still ended, because recovery
+        cannot end them. For the same reason, a custom participant is rolled back if its `tpc_prepare` was interrupted.
         """
         if self._commit is None or not self._commit.branches:
             return self._commit_map()

@@ -1,6 +1,9 @@
 """Parses DNS seeds of the form `dns+tcp://HOST:PORT`, and resolves them without blocking the caller.
 
 Unlike `peers="dns+tcp://...?members=3"` (`coord.peer_list`), the addresses have no names and change over time.
+
+Until DNS lists a new host, its member advertises the source address that would reach the listed hosts. If the name does
+not resolve at all, a Linux machine with exactly one address, besides loopback and link-local ones, advertises that.
 """
 
 from __future__ import annotations

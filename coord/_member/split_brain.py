@@ -8,6 +8,9 @@ This member stops if the rivals from one group are at least as numerous as its o
 group has just confirmed its leader or the rivals are a majority of the list. If two groups are serving, the smaller one
 therefore stops. A single stray member cannot get a leader confirmed and is not a majority, so it cannot stop a group.
 
+With the default options, a member stops within 3 s after it can reach the other group. A single-member group probes
+before it serves, which can delay its start by 1.5 s, or by up to 9 s after a conflict.
+
 DNS answers change and include many spares. With DNS, a majority of the list therefore proves nothing, and addresses
 without another group are probed only occasionally.
 """
@@ -288,5 +291,5 @@ class SplitBrainDetector:
             f"{', '.join(core.membership.members)}, but its {setting} include {others} from another group with the "
             "same name. No data was changed. Choose which group to keep. Then stop the members of the other group. "
             f"For each of them, {how_to_change_group(is_elastic=bool(self._replica.seeds.voters))}. "
-            'See "Two groups of one name" in docs/advanced/bootstrapping.md'
+            'See "Two groups of one name" in docs/advanced/elastic-groups.md'
         )

@@ -3,6 +3,9 @@
 A stopping member repeatedly sends `Leave` to all members, so that a new leader knows about the shutdown before making
 any decision. Announcements are not persisted, and expire unless they are repeated, because the member may restart with
 the same data directory.
+
+With the default timeout of 20 s, a member waits up to 6 s for a successor that is still joining. The last voter waits
+up to 12 s if DNS lookups are failing, or if DNS lists a host that has not joined yet.
 """
 
 from __future__ import annotations

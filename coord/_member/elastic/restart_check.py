@@ -6,6 +6,9 @@ has passed. If a former member responds from another group, the wait continues, 
 
 Raft ends the wait as soon as there is a leader or a vote request. The sender has kept running or has completed its own
 check, and a working majority must not lose its writes to a minority that has recovered.
+
+A sole voter never waits. If a majority restarts together while a listed host is silent or DNS fails, the election takes
+the whole timeout, which is 30 s by default.
 """
 
 from __future__ import annotations

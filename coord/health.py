@@ -1,4 +1,4 @@
-"""Health checks and the status report of a coordinator, used by probes and the status page.
+"""Health checks and the status report of a coordinator, used by probes and the dashboard.
 
 They return promptly even if the background thread hangs or the group is down. `coord.metrics.http` serves them, and
 `coord._member.report` builds the report.
@@ -97,7 +97,11 @@ class Health(ABC):
         return None  # a client switches to another member by itself
 
     def report(self) -> str:
-        """Return the data for the status page as JSON.
+        """Return the data for the dashboard as JSON.
+
+        The dashboard lists and searches up to 10,000 jobs. Other tables have at most 200 rows, or fewer if the report
+        would exceed `max_frame_bytes`. The locks of shard items are not listed. A spare returns the report of the
+        member that it is attached to.
 
         `age` is the age of the report in seconds. `problem` explains why the report could not be refreshed.
         `problems` lists what needs attention in the group, worst first.

@@ -1,4 +1,9 @@
-"""Reports files that a running member has lost. The member continues, because its memory may be the only copy."""
+"""Reports files that a running member has lost. The member continues, because its memory may be the only copy.
+
+The check covers the log segments, the newest snapshot, the register file and the `identity` file. They must exist and
+must not be empty, and the segment that the member appends to must not have been replaced. The loss of that segment is
+noticed within about 2 s. Two of the other files are examined each second.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Queries on a member's copy of the state.
 
-Callers in the member's process, clients, the status page and the `coord` command all get their answers from these
+Callers in the member's process, clients, the dashboard and the `coord` command all get their answers from these
 functions, and only encode them differently. Call them on the loop's thread, unless a docstring allows others.
 """
 

@@ -1,4 +1,4 @@
-"""Builds the data for the status page, which shows one member's view of its group. The size of the data is bounded,
+"""Builds the data for the dashboard, which shows one member's view of its group. The size of the data is bounded,
 however large the state is."""
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ class Report:
         self._replica = replica
 
     def build(self) -> dict[str, Any]:
-        """Return the data for the status page. Call this on the event loop thread. Durations are in seconds. Lists may
+        """Return the data for the dashboard. Call this on the event loop thread. Durations are in seconds. Lists may
         be truncated, and each field that ends in `_count` gives the full length of the corresponding list."""
         replica = self._replica
         core, machine = replica.core, replica.machine

@@ -1,4 +1,4 @@
-"""The view of the replicated state from which the status page and the metrics are built."""
+"""The view of the replicated state from which the dashboard and the metrics are built."""
 
 from __future__ import annotations
 

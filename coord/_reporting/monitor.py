@@ -1,4 +1,8 @@
-"""Checks a copy of the group's state for problems, logs those that last, and counts them for the metrics."""
+"""Checks a copy of the group's state for problems, logs those that last, and counts them for the metrics.
+
+The process that runs a host's member writes the log. On PostgreSQL, the host's oldest process does. Its successor logs
+a lasting problem again.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Remembers the elections of a group, because an election without a candidate leaves no trace in the state."""
+"""Remembers the elections of a group, because an election without a candidate leaves no trace in the state.
+
+After a restart, a host's member finds such an election in its metrics files. A process on PostgreSQL finds it in the
+log since the last compaction, if one of its terms lasted at least 10 s.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,12 @@
-"""The problems of a store that refuses writes, or soon will."""
+"""The problems of a store that refuses writes, or soon will.
+
+On PostgreSQL, a command appends a row and rolls it back. It reports a problem if that append fails, and no other
+process writes meanwhile. A worker reports a problem of its own process if two appends in a row have failed, although it
+can log in and read.
+
+On every backend, a worker's own dashboard has a warning if at least three writes in a row, over 5 s or more, got no
+answer. That problem ends with the next answer, or after 30 s.
+"""
 
 from __future__ import annotations
 

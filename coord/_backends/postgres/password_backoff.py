@@ -3,6 +3,10 @@
 Poolers block an address that keeps failing to log in: Supabase's does so after 10 failures in 150 s. The delays
 therefore grow quickly. The server may accept the password at any time during a rotation, however, so there is also an
 attempt shortly before each moment at which the process would lose something.
+
+With the default options, a process that has locks or ephemeral keys retries at least every 7.5 s, for up to 55 s. Each
+login tries every IP address of the server, so one attempt may count as several failures. The password file is checked
+four times a second, and a new password is sent without a delay.
 """
 
 from __future__ import annotations

@@ -76,7 +76,7 @@ class DistributedTransaction(Transaction):
         your role.
 
         On SQLite, `PRAGMA synchronous` must be at least `FULL`, and coord creates a temporary table named
-        `coord_transaction`. `commit()`, `rollback()`, `close()` or `executescript()` in the block raises
+        "coord_transaction". `commit()`, `rollback()`, `close()` or `executescript()` in the block raises
         HeuristicMixed. So does continuing after an error that made SQLite roll back, such as a full disk, because coord
         cannot distinguish that rollback from a commit.
 

@@ -72,12 +72,12 @@ class PermanentError(CoordError):
 class Unavailable(RetryableError, TimeoutError):
     """The request timed out and definitely had no effect.
 
-    The group has no leader or no quorum, or this process cannot reach it. It is safe to retry.
+    The group has no Raft leader or no quorum, or this process cannot reach it. It is safe to retry.
     """
 
     def __init__(self, *args: object, leader: str | None = None) -> None:
         super().__init__(*args)
-        #: The name of the last known leader, or None.
+        #: The name of the last known Raft leader, or None.
         self.leader = leader
 
 
@@ -89,7 +89,7 @@ class OutcomeUnknown(CheckRequiredError, TimeoutError):
 
     def __init__(self, *args: object, leader: str | None = None) -> None:
         super().__init__(*args)
-        #: The name of the last known leader, or None.
+        #: The name of the last known Raft leader, or None.
         self.leader = leader
 
 
@@ -110,14 +110,15 @@ class Conflict(CheckRequiredError):
 class MembershipError(Conflict):
     """The change conflicts with the current membership, or would leave too few voters. Nothing was changed.
 
-    `cluster.members()` returns the current members.
+    Check the current members with `cluster.members()` before you retry.
     """
 
 
 class LockTimeout(RetryableError, TimeoutError):
     """The lock was not granted in time, and the request was removed from the queue.
 
-    The caller does not hold the lock. Retry later, use a longer timeout, or call `lock.describe()` to find the holder.
+    A `with` statement or a decorator raises this error. The caller does not hold the lock. Retry later, use a longer
+    timeout, or call `lock.describe()` to find the holder.
     """
 
 
@@ -153,7 +154,10 @@ class StaleToken(OwnershipError):
 
 
 class NotHeld(PermanentError, RuntimeError):
-    """This handle does not hold the lock or leadership. Nothing was changed. This indicates a bug in the caller."""
+    """This handle does not hold the lock or leadership. Nothing was changed.
+
+    Fix the calling code, which may have released the handle twice.
+    """
 
 
 class AlreadyHeld(PermanentError, RuntimeError):
@@ -173,8 +177,9 @@ class SessionExpired(OwnershipError):
 class QuotaExceeded(PermanentError):
     """The write was rejected because it would exceed a limit on the replicated state. It had no effect.
 
-    The message names the limit. Delete unused data, or raise the limit to the same value on every member. A group with
-    `voters=` also rejects a client whose `session_ttl` is longer than its members'.
+    The message names the limit. Delete unused data, or raise the limit to the same value on every member. For
+    `max_sessions`, you can also stop a client. A group with `voters=` also rejects a client whose `session_ttl` is
+    longer than its members'.
 
     A value of several megabytes is rejected by the call that receives it, such as a transaction's `put`.
     """
@@ -198,22 +203,30 @@ class Compacted(CheckRequiredError):
 class UnstorableValue(PermanentError, ValueError):
     """The config map cannot store this value. Nothing was changed.
 
-    The message starts with the path to the offending item, for example `config["a"][3]: set ...`.
+    The message starts with the path to the offending item, for example `config["a"][3]: set ...`. Store a str, bytes,
+    number, list or dict instead.
     """
 
 
 class TooStale(RetryableError):
-    """The local copy is older than `max_age` allows. Retry later, raise `max_age`, or use a linearizable read."""
+    """The local copy may be older than `max_age` allows, and no Raft leader confirmed it in time.
+
+    Retry later, increase `max_age`, or pass `linearizable=True`.
+    """
 
 
 class ConfigurationError(PermanentError, ValueError):
-    """A setting is invalid, so nothing was started. The message names the setting and suggests a fix."""
+    """A setting is invalid, so nothing was started. The message names the setting and suggests a fix.
+
+    On PostgreSQL, coord also raises this error for a rejected login or a missing privilege.
+    """
 
 
 class IdentityError(PermanentError):
     """The member's identity is invalid.
 
-    It belongs to a different group, its disk was wiped, or its name or data directory is already in use.
+    It belongs to a different group, its disk was wiped, or its name or data directory is already in use. coord also
+    raises this error if two groups have the same name.
 
     The member has not voted and will not vote. The message gives the expected value, the actual value and the remedy.
     """
@@ -230,7 +243,7 @@ class StorageError(PermanentError, OSError):
 class AuthenticationError(PermanentError):
     """Authentication failed because one side does not trust the other's CURVE key, or the key lacks permission.
 
-    The call had no effect.
+    coord also raises this error if only one side uses keys. The call had no effect. Check the `keys` argument.
     """
 
 
@@ -238,28 +251,31 @@ class HandshakeFailed(AuthenticationError, Unavailable):
     """Every handshake with a member was cut off until the timeout expired. The call had no effect.
 
     The usual cause is a wrong shared secret, or a wrong public key for that member. A network that drops connections
-    looks the same, so this error is also an `Unavailable`. Check the keys before you retry.
+    looks the same, so this error is also an `Unavailable`. Check the keys, and then the network, before you retry.
     """
 
 
 class ForkedError(PermanentError, RuntimeError):
-    """A forked child used its parent's node, client or lock. Nothing was sent. Create a new one after the fork."""
+    """A forked child used its parent's node, client or lock. Nothing was sent.
+
+    Use `coord.from_env`, whose coordinator keeps working in a child, or create the coordinator after the fork.
+    """
 
 
 class ClosedError(PermanentError, RuntimeError):
     """A node or client was used before it started or after it stopped. Nothing was sent.
 
-    Calls that were in flight during shutdown report their own outcome. Only a handle from `coord.open` or
-    `coord.from_env` can be restarted. Otherwise, create a new one.
+    If it has not started yet, call `start()` first. After `stop()`, only a handle from `coord.open` or `coord.from_env`
+    can be restarted. Otherwise, create a new one. Calls that were in flight during shutdown report their own outcome.
     """
 
     _coord_kind = ErrorKind.CLOSED
 
 
 class Unsupported(PermanentError):
-    """This coordinator does not support the call, for example because it uses etcd, or Windows lacks a facility.
+    """The backend does not support the call, the member is too old for it, or Windows lacks a facility.
 
-    The call had no effect. The message suggests an alternative.
+    The call had no effect. Use the alternative that the message suggests, or upgrade the member. On Windows, use WSL.
     """
 
 
@@ -306,7 +322,10 @@ class TransactionInDoubt(OutcomeUnknown):
 
 
 class RegisterUnknown(OutcomeUnknown):
-    """A register write got no response. It may have taken effect or may still take effect, at most once."""
+    """A register write got no response. It may have taken effect or may still take effect, at most once.
+
+    Call `resolve()` to learn the outcome.
+    """
 
     def __init__(self, *args: object, resolve: Callable[[float | timedelta | None], Any] | None = None) -> None:
         super().__init__(*args)

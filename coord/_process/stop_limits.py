@@ -2,6 +2,18 @@
 
 A stop first gives the running work and the open blocks a *grace period*. It then has a further time for *closing*: for
 ending its session, and for stopping its member. tests/pure/process/test_stop_limits.py has the results as a table.
+
+Any task may resume a suspended async generator, so the wait for a block inside it depends on the task that entered it:
+
+- If that task is calling `stop` outside the generator, for example after a `break`, the stop does not cancel it, and
+  waits for `DAEMON_SECONDS`. A block that was entered through `lead` or another context manager cannot be
+  distinguished from a block around `stop`, so its task is cancelled.
+- If the task has failed or was cancelled, the stop waits for `DAEMON_SECONDS`.
+- If the task has ended normally, as a task that fetches one item does, the stop waits for the whole grace period.
+- If the task is still running, the stop cancels it, and then waits for `DAEMON_SECONDS`.
+
+`DAEMON_SECONDS` does not apply while asyncio is closing a dropped generator, which runs its `finally` clauses, or to an
+`aclose` that starts during the stop.
 """
 
 from __future__ import annotations

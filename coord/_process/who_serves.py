@@ -1,6 +1,23 @@
 """Decides whether a process serves, which means that it runs schedules, leader hooks and shard functions.
 
-The functions here are pure. docs/reference/processes.md has the rules of `decide` as a table, in the same order.
+The functions here are pure. In this table of the rules of `decide`, the first row that applies decides. A test compares
+it with the code. When you change it, also update "Background work" in docs/reference/processes.md.
+
+| entry point | the process | serves |
+|---|---|---|
+| any | is in the startup or shutdown of an ASGI application, or the shutdown of Celery | no |
+| any | is `coord worker` | yes |
+| any | has `COORD_SERVE=0` or `serve=False` | no |
+| any | has a plugin that has seen a real request or an ASGI server | yes |
+| `from_env` | only supervises another, as a reloader does | no |
+| `from_env` | has started the coordinator, itself or through the Celery plugin | yes |
+| `from_env` | is a server's master or a pool process | no |
+| `from_env` | has `COORD_SERVE=1` or `serve=True` | yes |
+| `from_env` | has loaded a plugin, and is neither a command nor a test run | yes |
+| `from_env` | is any other process | no |
+| others | has `COORD_SERVE=1` or `serve=True` | yes |
+| others | is recognized as something other than a worker | no |
+| others | is any other process | yes |
 
 A wrong guess about which process should run background work is silent, so a handle from `from_env` serves only on
 request.

@@ -2,6 +2,10 @@
 
 The plugins in `coord.contrib` call `Serving.request`, and start the coordinator in the background. `Serving`
 overrides a decision in one case: if the decision has a `fallback`, and no other process serves the work.
+
+A process that declares work but never uses its coordinator is not connected. After three times `UNSERVED_SECONDS`, it
+opens a temporary client, and asks the group whether other processes serve that work. Tests, the built-in commands of
+frameworks, gunicorn's master, and processes with COORD_SERVE=0 or serve=False skip this check.
 """
 
 from __future__ import annotations

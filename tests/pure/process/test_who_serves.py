@@ -1,15 +1,14 @@
-"""Applies the manual's table of who serves to every combination of facts, and compares it with `decide`."""
+"""Applies the table in the docstring of `who_serves` to every combination of facts, and compares it with `decide`."""
 
 from __future__ import annotations
 
 import re
 from itertools import product
-from pathlib import Path
 from typing import get_args
 
+from coord._process import who_serves
 from coord._process.who_serves import Evidence, Facts, Kind, Role, decide
 
-MANUAL = Path(__file__).parents[3] / "docs/reference/processes.md"
 #: The meaning of each row, by its first words.
 CONDITIONS = {
     "is in the startup or shutdown": lambda facts: facts.suspension,
@@ -20,8 +19,8 @@ CONDITIONS = {
     "only supervises": lambda facts: facts.role and facts.role.kind == "supervisor",
     "has started": lambda facts: facts.evidence is Evidence.STARTED,
     "is a server's master or a pool process": lambda facts: facts.role and facts.role.kind in ("master", "child"),
-    "has [loaded": lambda facts: facts.evidence is Evidence.LOADED and not (facts.role or facts.is_other_program),
-    "is [recognized]": lambda facts: facts.role or facts.has_only_inherited,
+    "has loaded": lambda facts: facts.evidence is Evidence.LOADED and not (facts.role or facts.is_other_program),
+    "is recognized": lambda facts: facts.role or facts.has_only_inherited,
     "is any other process": lambda facts: True,
 }
 ROLES = [None, *(Role(kind, f"it is a {kind}") for kind in get_args(Kind))]
@@ -46,8 +45,8 @@ def applies(row, facts):
     return entry_point in ("any", "`from_env`" if facts.is_explicit else "others") and condition(facts)
 
 
-def test_the_manuals_table_decides_every_case():
-    rows = re.findall(r"^\| (any|`from_env`|others) \| (.+) \| (yes|no) \|$", MANUAL.read_text("utf-8"), re.M)
+def test_the_documented_table_decides_every_case():
+    rows = re.findall(r"^\| (any|`from_env`|others) \| (.+) \| (yes|no) \|$", who_serves.__doc__, re.M)
     used = set()
     for facts in EVERY_CASE:
         row = next(row for row in rows if applies(row, facts))

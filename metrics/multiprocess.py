@@ -33,6 +33,7 @@ _INTERVAL_SECONDS = 1.0
 #: Seconds between searches for the files of dead processes.
 _EXPIRY_INTERVAL_SECONDS = 3.0
 #: The counters of an evicted name stay in the files, so eviction stops once they have this many lock names.
+#: It resumes `names.EVICTION_SECONDS` after the directory has been emptied.
 _LOCK_NAMES_MAX = 100
 #: Seconds between counts of those names while this node's names do not change.
 _COUNT_INTERVAL_SECONDS = 60.0

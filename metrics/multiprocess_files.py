@@ -4,6 +4,9 @@ The files are separate from the application's, so they can be removed without af
 written through prometheus_client's value objects, because those cannot be removed, and reappear as zeros in each forked
 child. Expiry depends on modification times instead of process ids, so it covers paused processes and other containers.
 
+Each client and each member's process leaves three files. Processes with the same node name, such as the workers of one
+machine, reuse their counter files. Counters expire only if the node's name ends with the process id.
+
 `prometheus_client.mmap_dict` is undocumented. It is imported where it is used, and called with keywords, so that a
 change to it only makes the writes fail.
 """

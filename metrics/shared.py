@@ -5,7 +5,9 @@ All processes read the counters from the files, even their own, so that a counte
 sends consecutive scrapes to different workers.
 
 A member rewrites its file periodically, which shows that it is not paused. It starts doing so at the first scrape,
-because each write wakes a development server's reloader if the data directory is inside the project.
+because each write wakes a development server's reloader if the data directory is inside the project. An idle
+member's loop and network metrics may therefore be stale for one interval after that scrape. With a `session_ttl` above
+40 s, counts can be stale by up to a tenth of it.
 """
 
 from __future__ import annotations

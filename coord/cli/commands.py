@@ -14,10 +14,11 @@ from coord.cli.parser import Parser
 
 #: The commands under each heading of `coord --help`.
 _GROUPS = {
-    "Everyday use": "job worker once lock election run-if-leader session get put delete ls watch export import "
-    "shards status",
+    "Getting started": "demo",
+    "Everyday use": "status job worker once lock election run-if-leader session get put delete ls watch export import "
+    "shards",
     "Operating a group": "members leader history transfer node member doctor hash bench snapshot recover wal keygen "
-    "schema monitoring demo completion",
+    "schema monitoring completion",
     "Advanced": "txn register move",
 }
 COMMANDS = tuple(" ".join(_GROUPS.values()).split())

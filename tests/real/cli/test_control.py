@@ -274,7 +274,7 @@ def test_the_control_socket_works_over_loopback(node: coord.Node) -> None:
         ("tcp://*:7400", None, "anyone who connects has full access"),
         ("ipc://@coord", None, "open to every user"),
         ("http://x", None, "does not start with"),
-        (None, None, "No node was specified"),
+        (None, None, "No data directory was specified.* -d DIR"),
     ],
 )
 def test_addresses_that_are_refused(text: str | None, data_dir: str | None, problem: str) -> None:

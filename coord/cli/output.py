@@ -176,13 +176,18 @@ class Canvas:
         self.live = terminal_type(stream) not in ("", DUMB)
         self._drawn = 0
 
+    @staticmethod
+    def height() -> int:
+        """Return the number of lines that can be drawn."""
+        return max(0, shutil.get_terminal_size().lines - 2)
+
     def draw(self, lines: Sequence[str]) -> None:
         """Replace the previously drawn lines with `lines`."""
         if not self.live:
             return
-        size = shutil.get_terminal_size()
+        columns = shutil.get_terminal_size().columns
         # Lines that wrap, or more lines than the screen has, could not be erased again.
-        lines = [cut(line, size.columns - 1) for line in lines][: max(0, size.lines - 2)]
+        lines = [cut(line, columns - 1) for line in lines][: self.height()]
         # Use a single write to avoid flicker.
         self._stream.write("".join([self._up(), "\x1b[?25l", *(f"{line}\n" for line in lines)]))
         self._stream.flush()

@@ -20,6 +20,7 @@ from coord._backends.control.errors import OK, USAGE, CommandError
 from coord._platform.clock import clock
 from coord._reporting.facts import Facts, members_in
 from coord._reporting.problem_fields import problem_fields, with_problems_of
+from coord.cli.cluster import application_status
 from coord.cli.cluster.status_output import Reply, etcd_json, etcd_lines, for_json, member_lines, rank
 from coord.cli.connection.selection import Selection, selected
 from coord.cli.connection.takeover import MemberConnection, is_member_gone
@@ -33,6 +34,16 @@ _REPLY_SECONDS = 15.0
 _INTERVAL_MIN_SECONDS = 0.1
 #: Seconds to wait for the jobs to be read.
 _PROBLEM_SECONDS = 10.0
+
+_DESCRIPTION = """\
+Print the group's problems, such as failing jobs and dead members, and then its status.
+
+On a terminal, a group of one member shows its elections, jobs and workers. Otherwise, or with --raft, the command
+shows how many more failures the group tolerates, and one line per member and per election. For a group in PostgreSQL,
+it shows the sessions instead of the members, and for etcd the revision.
+
+A member knows only its own term, applied index and state hash, so select several members to compare them. Only the
+Raft leader knows the match index and lag."""
 
 #: For each selected node, its reply or the reason why there is none.
 Round = list[Reply | CommandError]
@@ -59,14 +70,11 @@ class _Source(NamedTuple):
 def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser(
         "status",
-        help="show the status of the group",
-        description="Print the group's problems, such as dead members and failing jobs, and how many more failures "
-        "it tolerates. Then print one line per member and per election. "
-        "A node knows only its own term, applied index and state hash, so "
-        "select several nodes to compare them. Only the leader knows the match index and lag. For a group in "
-        "PostgreSQL, print the sessions instead of the members. For etcd, print the revision instead.",
-        epilog="exit codes: 0 all queried nodes responded, 1 a node was unreachable, 3 the endpoints are unavailable, "
-        "5 a node timed out",
+        help="show the problems and the status of the group",
+        description=_DESCRIPTION,
+        epilog="exit codes: 0 all queried members responded, 1 a member was unreachable, 3 the endpoints are\n"
+        "unavailable, 5 a member timed out",
+        formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     add_node_arguments(parser, several=True)
     add_endpoints(parser, *REMOTE)
@@ -79,6 +87,9 @@ def add_parser(subparsers: Subparsers) -> None:
     parser.add_argument(
         "--interval", type=_interval, default=1.0, metavar="SECONDS", help="refresh interval for --watch; default: 1"
     )
+    parser.add_argument(
+        "--raft", action="store_true", help="show the Raft details instead of the jobs and workers, as in a pipe"
+    )
     parser.set_defaults(func=status)
 
 
@@ -87,8 +98,10 @@ def _interval(text: str) -> float:
 
 
 def status(args: argparse.Namespace) -> int:
+    # Scripts parse the table of the members, so only a terminal gets the view of the application.
+    shows_application = args.output == "table" and not args.raft and sys.stdout.isatty()
     with ExitStack() as stack:
-        source = _open_source(selected(args), args.interval, stack)
+        source = _open_source(selected(args), args.interval, stack, shows_application=shows_application)
         first = next(source.rounds)
         errors = list(_errors(first).values())
         if len(errors) == len(first):
@@ -104,7 +117,7 @@ def status(args: argparse.Namespace) -> int:
     return errors[0].code if errors else OK
 
 
-def _open_source(group: Selection, interval: float, stack: ExitStack) -> _Source:
+def _open_source(group: Selection, interval: float, stack: ExitStack, *, shows_application: bool) -> _Source:
     if group.store == "PostgreSQL":
         from coord.cli.cluster import database_status  # loads the state machine
 
@@ -121,6 +134,8 @@ def _open_source(group: Selection, interval: float, stack: ExitStack) -> _Source
         stack.callback(each.close)
     if group.store == "etcd":
         return _Source(_rounds(pollers, interval), etcd_lines, etcd_json)
+    if shows_application:
+        return _Source(_application_rounds(pollers, interval), application_status.lines, for_json)
     return _Source(_rounds(pollers, interval), member_lines, for_json)
 
 
@@ -193,6 +208,14 @@ def _rounds(pollers: Sequence[_Poller], interval: float) -> Iterator[Round]:
         yield _poll(pollers, interval)
 
 
+def _application_rounds(pollers: Sequence[_Poller], interval: float) -> Iterator[Round]:
+    for results in _rounds(pollers, interval):
+        if len(replies := _replies(results)) == 1:
+            poller = next(each for each in pollers if each.result is replies[0])
+            application_status.add_details(replies[0], poller.connect, is_local=poller.data_dir is not None)
+        yield results
+
+
 def _poll(pollers: Sequence[_Poller], timeout: float, *, awaits_takeover: bool = False) -> Round:
     """Query all nodes. Raises CommandError if they belong to different groups."""
     deadline = clock() + timeout
@@ -262,7 +285,7 @@ def _watch(source: _Source, results: Round, args: argparse.Namespace) -> None:
             if draws:
                 shown = source.lines(replies) if replies else shown
                 why = [style(f"{printable(str(error))} (retrying)", RED) for error in errors.values()]
-                canvas.draw([*shown, *why, "", f"every {args.interval:g} s until Ctrl-C"])
+                canvas.draw(_fit_screen(shown, [*why, "", f"every {args.interval:g} s until Ctrl-C"]))
             else:
                 for number in errors.keys() - silent:
                     complain(f"{errors[number]} (retrying)")
@@ -275,6 +298,14 @@ def _watch(source: _Source, results: Round, args: argparse.Namespace) -> None:
     finally:
         if draws:
             canvas.finish()
+
+
+def _fit_screen(shown: Sequence[str], footer: Sequence[str]) -> list[str]:
+    """Shorten `shown` so that the footer stays visible, because only its errors reveal that the status is outdated."""
+    room = Canvas.height() - len(footer)
+    if len(shown) > room > 0:
+        shown = [*shown[: room - 1], f"and {len(shown) - room + 1} more lines"]
+    return [*shown, *footer]
 
 
 def _print(source: _Source, results: Round, form: str) -> None:

@@ -56,7 +56,7 @@ def ls(args: argparse.Namespace) -> int:
             str(row["waiting"]),
             str(row["keys"]),
             # An older member does not report the work.
-            ", ".join(_served_text(work, row["locks"]) for work in row.get("serves", ())) or "-",
+            ", ".join(served_text(work, row["locks"]) for work in row.get("serves", ())) or "-",
         ]
         for row in found
     ]
@@ -64,7 +64,7 @@ def ls(args: argparse.Namespace) -> int:
     return report(args, found, table(columns, rows, frozenset(("WAITING", "KEYS"))))
 
 
-def _served_text(work: str, held: list[str]) -> str:
+def served_text(work: str, held: list[str]) -> str:
     """Add the session's role to an election. Otherwise every candidate of `on_leader` shows "election leader"."""
     kind, _, name = work.partition(" ")
     if kind != "election":

@@ -69,7 +69,7 @@ def test_watch_redraws_in_place_and_survives_a_failover(trio: Trio, terminal: St
 def test_watch_survives_a_restart_of_its_only_node(workdir: Path, terminal: StartTerminal) -> None:
     at = ("-d", str(workdir / "data"))
     with coord.Node(data_dir=workdir / "data", registry=None):
-        watch = terminal("status", "-w", "--interval", "0.1", *at)
+        watch = terminal("status", "--raft", "-w", "--interval", "0.1", *at)
         watch.wait_for(lambda lines: row_of(lines, "node")[2] == "1")
     # The last known status stays on the screen.
     watch.wait_for(lambda lines: "(retrying)" in str(lines) and row_of(lines, "node")[1] == "leader")
@@ -129,7 +129,7 @@ def test_without_a_terminal_each_table_is_printed(at: tuple[str, str]) -> None:
 def test_colours_depend_on_no_color_and_term(
     at: tuple[str, str], terminal: StartTerminal, more: dict[str, str], coloured: bool
 ) -> None:
-    shown = terminal("status", *at, **more)
+    shown = terminal("status", "--raft", *at, **more)
     assert shown.wait() == 0
     assert bool(COLOUR.search(shown.shown)) == coloured
     assert normalized("\n".join(line.rstrip() for line in shown.screen())) == normalized(output("status", *at))

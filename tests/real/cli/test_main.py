@@ -52,7 +52,8 @@ def test_wrong_usage_exits_with_2(arguments: tuple[str, ...]) -> None:
 
 def test_a_missing_node_argument_is_explained() -> None:
     assert error_line(2, "status").endswith(
-        "Pass --data-dir DIR or --control ADDRESS, or set COORD_DATA_DIR, COORD_CONTROL or COORD_ENDPOINTS."
+        "Pass your application's data directory with -d DIR, or set COORD_DATA_DIR. "
+        "For a group on other machines, pass --endpoints or set COORD_ENDPOINTS."
     )
 
 

@@ -24,6 +24,9 @@ members is still needed for a quorum."""
 _OK_TO_STOP = """You can run this on any host of the group. It changes nothing, and does not reserve the right to stop,
 so restart one host at a time. It does not check your application.
 
+If the member is the Raft leader, the remaining voters must elect a successor, so the command also probes the links
+between them. It lists members without a probe result in a line "not checked:", and in the JSON key unchecked_links.
+
 exit codes: 0 enough other voters have just answered and can store entries, 1 they have not or that is unknown,
 2 there is no such member"""
 _FORCE = (

@@ -28,7 +28,9 @@ def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser(
         "get",
         help="print a key's value; exits with 1 if the key does not exist",
-        description="Print a key's value. Strings and bytes are printed unchanged, and other types as JSON.",
+        description="Print a key's value. In a pipe or a file, bytes are written unchanged, and a string gets a "
+        "final newline. On a terminal, control characters other than newline and tab are escaped. Other types are "
+        "printed as JSON.",
     )
     parser.add_argument("key", metavar="KEY")
     parser.add_argument("--linearizable", action="store_true", help="confirm with a quorum that the value is current")

@@ -24,19 +24,50 @@ from coord.cli.subparsers import Subparsers
 #: The characters that commonly separate the levels of a key.
 _SEPARATORS = "/.:"
 
+_EXPORT_DESCRIPTION = """\
+Print the keys at one revision as JSON. Omits coord's own keys, and ephemeral and expiring keys.
+
+The keys are sorted. A running member needs a quorum. A stopped member's directory is read with a warning."""
+
+_IMPORT_DESCRIPTION = """\
+Compare a JSON file with the group's settings, and write those that differ. The values 1, 1.0 and true count as
+different, as do dicts whose keys are in a different order."""
+
+_IMPORT_EPILOG = """\
+FILE is one JSON object of up to 64 MiB and 100,000 keys, in UTF-8, or in UTF-16 with a byte-order mark. Comments,
+trailing commas, Consul exports, duplicate keys, keys under coord/, and invalid or oversized values exit with 2, and
+nothing is written. On etcd, the command applies the default size limits.
+
+If the file has a key that is ephemeral or expiring in the group, the command exits with 1 and writes nothing. That
+check precedes each transaction, and misses a renew() that adds a key's first TTL in between.
+
+--prune skips ephemeral and expiring keys. An empty PREFIX is refused, so that an unset shell variable cannot delete
+all settings.
+
+--prune also guards against a nested file, such as {"flags": {"a": 1}} with --prune flags/. The command exits with 2
+if the file has no key under the prefix, but would have one if its levels were joined with "/", "." or ":". If the
+file does have a key under the prefix, as with --prune flags, the command warns and continues."""
+
 
 def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser(
         "export",
         help="print the settings as a JSON file",
-        description="Print the keys at one revision as JSON. Omits coord's own keys, and ephemeral and expiring keys.",
+        description=_EXPORT_DESCRIPTION,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("prefix", metavar="PREFIX", nargs="?", default="")
     add_timeout(parser)
     add_node_arguments(parser)
     parser.set_defaults(func=export)
 
-    parser = subparsers.add_parser("import", help="write the settings in a JSON file that differ")
+    parser = subparsers.add_parser(
+        "import",
+        help="write the settings in a JSON file that differ",
+        description=_IMPORT_DESCRIPTION,
+        epilog=_IMPORT_EPILOG,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
     parser.add_argument("file", metavar="FILE", help="a JSON object of keys and values; pass - to read from stdin")
     parser.add_argument("--dry-run", action="store_true", help="print the differences with their values; write nothing")
     parser.add_argument("--prune", metavar="PREFIX", help="also delete the settings under PREFIX that FILE lacks")

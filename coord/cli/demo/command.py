@@ -19,15 +19,26 @@ from coord.cli.subparsers import Subparsers
 #: A socket path is limited to 103 bytes on macOS. A directory path of this length leaves room for the sockets in it.
 _DIRECTORY_BYTES_MAX = 80
 
+_DESCRIPTION = """\
+Start three worker processes that elect a leader, number invoices under a lock, and watch a flag. The demo changes
+the flag, kills the leader while it holds the lock, restarts it, and scrapes the metrics. It then verifies that no
+number was repeated, that no two holders overlapped, and that all replicas match. It takes about 10 seconds, ignores
+all COORD_ variables, and removes its files afterwards."""
+
+_EPILOG = """\
+The demo also ignores PROMETHEUS_MULTIPROC_DIR. With --keep, the workers' journals keep growing, so do not leave it
+running for days.
+
+exit codes: 0 all checks passed, 1 a check failed, or a step took more than 60 s"""
+
 
 def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser(
         "demo",
         help="run three local workers and watch them survive the loss of their leader",
-        description="Start three worker processes that elect a leader, number invoices under a lock, and watch a flag. "
-        "The demo changes the flag, kills the leader while it holds the lock, restarts it, and scrapes the metrics. It "
-        "then verifies that no number was repeated, that no two holders overlapped, and that all replicas match. It "
-        "takes about 10 seconds, ignores all COORD_ variables, and removes its files afterwards.",
+        description=_DESCRIPTION,
+        epilog=_EPILOG,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument(
         "--keep",

@@ -88,7 +88,13 @@ def add_parser(subparsers: Subparsers) -> None:
         "The run counts as failed. Unless the job is paused, its schedule or a later call retries it.",
     )
     parser.add_argument("--run", metavar="KEY", help="the key of the run, if the job runs several in parallel")
-    add("remove", _remove, "delete the schedule, records and pause of a job that is no longer in the code")
+    add(
+        "remove",
+        _remove,
+        "delete the schedule, records and pause of a job that is no longer in the code",
+        "Without --item, this deletes all items of a schedule set that no worker serves. It deletes the keys one by "
+        "one, so repeat the command if it is interrupted.",
+    )
 
 
 def _time(text: str) -> datetime:

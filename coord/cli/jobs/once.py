@@ -53,13 +53,27 @@ command because its lock was at risk. COORD_JOB_NAME, COORD_JOB_KEY and COORD_LO
 
 If the group's only member is not running, coord starts that member from DIR temporarily."""
 
+_LS_DESCRIPTION = """\
+List the runs of all jobs, and the next due time of each schedule."""
+
+_LS_EPILOG = """\
+A second table lists the schedules, in this machine's time zone. NEXT is the first due time that has not been
+completed, so it can be in the past. OVERDUE shows a delay of more than 5 s.
+
+Without the permission read=once:, the command warns, and may show an interrupted run as running."""
+
 
 def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser("once", help="run a command once per period, or list job runs")
     commands = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
 
-    description = "List the runs of all jobs, and the next due time of each schedule."
-    parser = commands.add_parser("ls", help="list runs and schedules", description=description)
+    parser = commands.add_parser(
+        "ls",
+        help="list runs and schedules",
+        description=_LS_DESCRIPTION,
+        epilog=_LS_EPILOG,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
     parser.add_argument("name", metavar="NAME", nargs="?", help="list only this job")
     add_node_arguments(parser)
     parser.set_defaults(func=ls)

@@ -20,6 +20,15 @@ from coord.cli.flags import add_node_arguments
 from coord.cli.output import report, table
 from coord.cli.subparsers import Subparsers
 
+_DESCRIPTION = """\
+List the shard sets and the number of items that each worker owns, according to this node."""
+
+_EPILOG = """\
+MOVING counts the items whose owner has been asked to stop, but has not released them yet.
+
+With --endpoints, the client needs the permissions read=coord/shards/ and read=shard:, as well as read access to the
+prefix of each shard set."""
+
 
 def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser("shards", help="list the shard sets, or the owners of a set's items")
@@ -27,7 +36,9 @@ def add_parser(subparsers: Subparsers) -> None:
     parser = commands.add_parser(
         "ls",
         help="list all shard sets, or the items in one set",
-        description="List the shard sets and the number of items that each worker owns, according to this node.",
+        description=_DESCRIPTION,
+        epilog=_EPILOG,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("name", metavar="NAME", nargs="?", help="list the items in this shard set")
     add_node_arguments(parser)

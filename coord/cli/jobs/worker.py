@@ -45,16 +45,30 @@ _THREAD_WARNING_SECONDS = 3.0
 _THREAD_SECONDS_MIN = 1.0
 _HANGUP = available("SIGHUP")
 
+_DESCRIPTION = """\
+Import an application, and run its background work until SIGTERM, SIGHUP or Ctrl-C. The application's own settings
+select the group. Set COORD_SERVE=0 to keep the web server from running the work too. This command ignores that
+variable."""
+
+_EPILOG = """\
+The worker uses the application's logging configuration. If coord's messages have no handler, they go to stderr from
+level INFO, as do other loggers' warnings. To see your own INFO messages, configure logging, for example with
+logging.basicConfig(level=logging.INFO).
+
+SIGTERM and Ctrl-C stop the worker gracefully, and a second Ctrl-C kills it. SIGHUP also stops it gracefully, unless
+the worker runs under nohup or the application handles that signal. If the process is still busy 3 s after the grace
+period, it exits immediately. If the application fails to load, its threads get only 3 s.
+
+exit codes: 0 after a signal, 1 the application or its coordinator failed, 2 the name or a setting is invalid"""
+
 
 def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser(
         "worker",
         help="run an application's schedules, leader hooks and shard functions",
-        description="Import an application, and run its background work until SIGTERM, SIGHUP or Ctrl-C. The "
-        "application's own settings select the group. Set COORD_SERVE=0 to keep the web server from running the work "
-        "too. This command ignores that variable.",
-        epilog="Logs to stderr, unless the application configures logging. Exit codes: 0 after a signal, 1 the "
-        "application or its coordinator failed, 2 the name or a setting is invalid.",
+        description=_DESCRIPTION,
+        epilog=_EPILOG,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument(
         "application",

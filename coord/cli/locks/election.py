@@ -24,6 +24,17 @@ from coord.cli.flags import add_node_arguments, seconds
 from coord.cli.output import report, table, with_optional_column
 from coord.cli.subparsers import Subparsers
 
+_TRANSFER_DESCRIPTION = """\
+Ask the leader to stop its work, and wait until its successor leads. The old leader stays a candidate."""
+
+_TRANSFER_EPILOG = """\
+CANDIDATE is a name that `coord election ls` shows, such as web-1-4711, or that name without its process id, such as
+web-1. `coord run-if-leader` with -d has the name of its member.
+
+The lock passes on when the leader's hooks, its run function and its leader_only calls have returned. Async
+functions are cancelled. coord cannot wait for code that only checks is_leader. In a run function or an async hook,
+sys.exit() ends the process, so return instead."""
+
 
 def add_parser(subparsers: Subparsers) -> None:
     group = subparsers.add_parser("election", help="list elections, or move the leadership of one")
@@ -36,8 +47,9 @@ def add_parser(subparsers: Subparsers) -> None:
     parser = commands.add_parser(
         "transfer",
         help="move the leadership to another candidate",
-        description="Ask the leader to stop its work, and wait until its successor leads. The old leader stays a "
-        "candidate.",
+        description=_TRANSFER_DESCRIPTION,
+        epilog=_TRANSFER_EPILOG,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("name", metavar="NAME")
     parser.add_argument(

@@ -30,6 +30,20 @@ Wait for the lock, run the command, and release the lock. This works like flock(
 COORD_LOCK_NAME, COORD_SEQUENCER and COORD_LOCK_TOKEN are set in the command's environment. The fencing token increases
 with each grant. Pass it to the protected resource, so that the resource can reject stale holders."""
 
+_LS_DESCRIPTION = """\
+List the locks that this node knows about. Elections are listed as election:NAME."""
+
+_LS_EPILOG = """\
+DELAYED is the remaining lock-delay of a lost lock, or of a semaphore's first delayed slot. For a cached lock, which
+may be idle, HELD shows "cached".
+
+The column COMMAND, and the JSON fields command and pid, appear only if a holder is `coord lock run`,
+`coord once run` or `coord run-if-leader`. The process id is the one on the holder's own host. `coord election ls`,
+`coord status` and the dashboard identify these holders too.
+
+If the member holds the lock for the command, the process id is known only on Linux, and run-if-leader is not
+identified. Neither is a run-if-leader whose owner's name has more than about 40 characters."""
+
 
 def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser("lock", help="list locks, run a command under a lock, or release a lock")
@@ -38,7 +52,9 @@ def add_parser(subparsers: Subparsers) -> None:
     parser = commands.add_parser(
         "ls",
         help="list the locks that are held, have waiters, or are in their lock-delay",
-        description="List the locks that this node knows about. Elections are listed as election:NAME.",
+        description=_LS_DESCRIPTION,
+        epilog=_LS_EPILOG,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("prefix", metavar="PREFIX", nargs="?", default="")
     add_node_arguments(parser)

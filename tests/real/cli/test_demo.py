@@ -23,9 +23,11 @@ from real.cli.examples import examples, matches_page
 from real.cli.terminal import CTRL_C, StartTerminal
 from support.command_line import Process, environment
 from support.exposition import fetch
-from support.pages import ROOT, read
+from support.pages import ROOT
 from support.waiting import until
 
+#: The expected output, which the README quotes in part.
+TRANSCRIPT = Path(__file__).with_name("demo_output.txt").read_text(encoding="utf-8")
 #: Shortens the pauses that let a viewer follow the demo. Its steps stay the same.
 SHORT_PAUSES = """
 import sys
@@ -40,6 +42,10 @@ from coord import ConfigMap
 get = ConfigMap.get
 ConfigMap.get = lambda self, key, default=None: min(get(self, key, default), 2)
 """
+
+
+def as_example(transcript: str) -> str:
+    return f"```console\n$ coord demo\n{transcript}```\n"
 
 
 def with_any_worker(text: str) -> str:
@@ -73,7 +79,7 @@ def test_a_complete_run_that_ignores_the_environment(workdir: Path, tmp_path: Pa
     assert demo.errors == ""
     text = "\n".join(demo.lines) + "\n"
     assert "\x1b" not in text
-    assert matches_page("coord demo", with_any_worker(text), with_any_worker(read("cli"))), text
+    assert matches_page("coord demo", with_any_worker(text), with_any_worker(as_example(TRANSCRIPT))), text
     killed, token = re.search(r"killed the leader, (.), .* token (\d+)", text).groups()
     after = text.partition("killed the leader")[2]
     assert re.search(r"(.) is elected leader", after)[1] != killed
@@ -81,9 +87,9 @@ def test_a_complete_run_that_ignores_the_environment(workdir: Path, tmp_path: Pa
     assert f"restarted {killed}" in after
 
 
-def test_the_readme_quotes_the_output_in_the_reference() -> None:
+def test_the_readme_quotes_the_expected_output() -> None:
     quoted = dict(examples((ROOT / "README.md").read_text(encoding="utf-8")))["coord demo"]
-    assert set(quoted.splitlines()) - {"..."} <= set(dict(examples(read("cli")))["coord demo"].splitlines())
+    assert set(quoted.splitlines()) - {"..."} <= set(TRANSCRIPT.splitlines())
 
 
 def test_workers_inherit_no_setting(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

@@ -27,8 +27,6 @@ from support.waiting import MAX_WAIT, until
 #: The member with `LEADS` wins the election. The timeouts are so long that no other member campaigns on a busy machine.
 LEADS = "priority=1 heartbeat=0.3 election_timeout=[10.0,15.0] session_ttl=200.0 disk_stall_timeout=300.0"
 FOLLOWS = "heartbeat=0.3 election_timeout=[60.0,90.0] session_ttl=200.0 disk_stall_timeout=300.0"
-#: The demo takes long, so test_demo.py compares its output with the page.
-ELSEWHERE = ("coord demo",)
 
 
 @pytest.fixture
@@ -93,8 +91,6 @@ def printed(command: str) -> str:
 @pytest.mark.slow
 def test_every_example_prints_the_documented_output(page: str) -> None:
     for command, _ in examples(page):
-        if command in ELSEWHERE:
-            continue
         seen = printed(command)
         assert matches_page(command, seen, page), f"{command}\n{seen}"
 

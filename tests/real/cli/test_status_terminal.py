@@ -13,8 +13,10 @@ import pytest
 import coord
 from coord._backends.control import operations
 from coord.cli.cluster import application_status
+from real.cli.examples import PAGE
 from real.cli.terminal import COORD, CTRL_C, StartTerminal, Terminal
 from support.command_line import normalized, output
+from support.pages import blocks
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
 
@@ -64,6 +66,12 @@ def test_the_application_comes_first(here, workdir, address, terminal: StartTerm
     assert rows["nightly"].startswith("nightly scheduled - ") and rows["nightly"].endswith("0 2 29 2 * (UTC)")
     assert rows["web"] == "web 1 0 schedules, leads election 'mail'"
     assert rows["group"] == FOOTER
+
+
+def test_the_reference_shows_the_real_output(here, workdir, terminal: StartTerminal) -> None:
+    documented = next(block for block in blocks(PAGE, "text") if FOOTER in block)
+    lines = screen_of(terminal("status", "-d", str(workdir), TZ="UTC"))
+    assert normalized("\n".join(lines)) == normalized(documented)
 
 
 def test_raft_a_pipe_and_json_show_the_member(here, workdir, terminal: StartTerminal) -> None:

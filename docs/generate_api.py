@@ -142,8 +142,8 @@ SUMMARY_ONLY = {"coord.Options", "coord.contrib.celery.LeaderScheduler"}
 #: These members have no underscore only because other packages of coord use them.
 INTERNAL = {
     "coord.Keys": "from_row refresh rights to_row",
-    "coord.Watch": "abort begin_at begin_with conflates end first_revision has_callback is_over notify_again put take "
-    "when_over would_miss",
+    "coord.Watch": "abort begin_at begin_with conflates drains end first_revision has_callback is_over notify_again "
+    "put take when_over would_miss",
 }
 #: The end of a signature, by its return type. These private types exist for type checkers.
 DECORATOR_TYPES = {
@@ -253,11 +253,13 @@ def attributes(module: str, owner: ast.ClassDef) -> Iterator[tuple[str, str]]:
     for node in owner.body + constructor:
         if isinstance(node, ast.AnnAssign | ast.Assign):
             annotated = isinstance(node, ast.AnnAssign)
-            name = ast.unparse(node.target if annotated else node.targets[0]).replace("self.", "")
+            target = node.target if annotated else node.targets[0]
             comment = comment_above(module, node)
             if comment or (annotated and node in owner.body):
                 kind = f" (`{ast.unparse(node.annotation)}`)" if annotated else ""
-                yield name, f"- `{name}`{kind}" + (f": {escape(comment)}" if comment else "")
+                for part in target.elts if isinstance(target, ast.Tuple) else [target]:
+                    name = ast.unparse(part).removeprefix("self.")
+                    yield name, f"- `{name}`{kind}" + (f": {escape(comment)}" if comment else "")
 
 
 def members(name: str, documented: set[object]) -> Iterator[str]:

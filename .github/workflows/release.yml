@@ -1,5 +1,6 @@
 # Builds the wheel, the sdist and the manual for a version tag. It publishes to PyPI only after the repository's owner
-# has followed the steps in CONTRIBUTING.md. PyPI identifies the publisher by this file's name and the environment's.
+# has followed the steps in docs/internals/releasing.md.
+# PyPI identifies the publisher by this file's name and the environment's.
 name: Release
 
 on:

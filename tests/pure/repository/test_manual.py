@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import re
 import runpy
 from pkgutil import resolve_name
@@ -45,13 +46,12 @@ def test_every_function_that_is_named_exists(text: str) -> None:
 
 
 def test_the_links_in_contributing_resolve() -> None:
-    """Sphinx does not read that page."""
+    """The build of the site checks the anchors too, but is not one of the quick tests."""
     assert [path for path in re.findall(r"\]\(([^)#]+)", CONTRIBUTING) if not (ROOT / path).exists()] == []
 
 
 @pytest.mark.parametrize("page", PAGES)
 def test_links_to_the_sources_resolve(page: str) -> None:
-    """Sphinx does not check these links, because the site omits them."""
     for target in re.findall(r"\]\((\.\./[^)#]+)", read(page)):
         assert (PAGES[page].parent / target).exists(), target
 
@@ -104,6 +104,23 @@ def test_the_api_reference_has_every_public_name() -> None:
     # The exceptions have their own page, and `T` is a type variable.
     expected = [name for name in coord.aio.__all__ if name != "T" and not hasattr(coord.errors, name)]
     assert sorted(re.findall(r"^### `coord\.aio\.(\w+)`$", read("api-asyncio"), re.MULTILINE)) == sorted(expected)
+
+
+def test_each_name_of_a_tuple_assignment_is_an_attribute() -> None:
+    attributes = runpy.run_path(str(DOCS / "generate_api.py"))["attributes"]
+    source = "class Pair:\n    def __init__(self):\n        #: A comment.\n        self.first, self._second = 1, 2\n"
+    attributes.__globals__["parse"] = lambda _: (source.splitlines(), ast.parse(source))
+    assert [name for name, _ in attributes("pair", ast.parse(source).body[0])] == ["first", "_second"]
+
+
+def test_the_api_reference_has_no_internal_attributes() -> None:
+    topics = "".join(read(page) for page in PAGES if page.startswith("api-"))
+    assert re.findall(r"^- `(\(?_.*?|drains)`", topics, re.MULTILINE) == []
+
+
+def test_contributing_lists_every_page_for_contributors() -> None:
+    listed = re.findall(r"^- \[.+?\]\((docs/internals/.+?)\)", CONTRIBUTING, re.MULTILINE)
+    assert sorted(ROOT / path for path in listed) == sorted((DOCS / "internals").glob("*.md"))
 
 
 def test_docstrings_are_converted_to_markdown() -> None:

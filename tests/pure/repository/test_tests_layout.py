@@ -12,6 +12,7 @@ from support.checkout import ROOT, existing
 CONFIGURATION = [
     ".ci/run",
     "CONTRIBUTING.md",
+    "docs/internals/releasing.md",
     "docs/internals/test-suite.md",
     "setup.cfg",
     "tests/support/full_suite.py",

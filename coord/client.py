@@ -60,6 +60,10 @@ class Client(Coordinator):
     `Unavailable` if no member does.
 
     The constructor does not connect. Call `start`, or use a `with` statement.
+
+    A client with `cache` can get a result that is newer than its cache, from an uncached read, a `Conflict`, a watch
+    event or a lock grant. The next cached read could then return older data, so the client bypasses the cache until it
+    has caught up, which takes one or two round trips.
     """
 
     def __init__(

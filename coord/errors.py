@@ -336,6 +336,9 @@ class RegisterUnknown(OutcomeUnknown):
 
         Raises RegisterUnknown if there is still no response. Raises a plain OutcomeUnknown if the outcome can no longer
         be determined, for example because the client's member died. In that case, read the register.
+
+        The outcome is also lost if the write was retried or forwarded while tombstones were being purged. A member that
+        the client has lost contact with may still apply the write later.
         """
         if self._resolve is None:
             raise OutcomeUnknown(

@@ -26,6 +26,9 @@ class Node(Coordinator):
 
     The constructor does not start the member. Call `start`, or use a `with` statement. `coord.Node()` without arguments
     is a single-member, in-memory group that loses its data when it stops.
+
+    Member names above 63 characters can limit a group to 11 members. With `mode="process"`, a holder's name is
+    truncated to 238 characters.
     """
 
     def __init__(
@@ -69,7 +72,7 @@ class Node(Coordinator):
         keys: CURVE keys that encrypt all connections and reject unknown peers. See `coord.Keys`. Without keys, the
             member may listen only on local addresses.
         registry: a prometheus_client registry. None disables metrics.
-        metrics: the port, or "address:port", on which to serve metrics, health checks and the status page. See
+        metrics: the port, or "address:port", on which to serve metrics, health checks and the dashboard. See
             `coord.metrics.http`.
         insecure: allow listening on a non-local address without keys. Anyone who can connect then has full access.
         healthcheck: a function that is called periodically on a dedicated thread. This process keeps its session and

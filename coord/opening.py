@@ -74,8 +74,10 @@ def open(
         a call with a finite timeout above 30 s repeats the start until that timeout ends.
     on_fork: what happens in a forked child. With "raise", every call raises ForkedError. With "attach", the child
         attaches with its own session. Watches, callbacks, candidates and party memberships continue in the child,
-        while locks stay with the parent. The child attaches on first use. If it has inherited such background work,
-        it attaches after a second, unless it was started by `multiprocessing` or `subprocess`.
+        while locks stay with the parent. The child attaches on first use, at a readiness probe or at `start()`. It
+        attaches by itself after a second if it has inherited work that it serves, a candidate, a party membership, a
+        `transactions.register` call, or a watch or observer with a callback. It does not do so if the parent had not
+        started the handle, if `subprocess` created it, or if `multiprocessing` created it without `serve=True`.
     mode, stop_on_sigterm: as for `coord.Node`. The mode "auto" starts the member on a thread, and moves it to a helper
         process after 10 s of CPU-bound threads, unless that process could interfere with the application.
     lazy: defer startup until the first use, which then raises any startup errors. This suits modules that are also

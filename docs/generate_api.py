@@ -64,7 +64,7 @@ SECTIONS = [
         "`Coordinator.wrap_work` surrounds each run, election hook and shard function.",
         "Coordinator.wrap_work Work",
     ),
-    ("Exceptions", "See [errors](errors.md) for how to handle each exception.", ERRORS),
+    ("Exceptions", "[Errors](errors.md) sorts the exceptions by how to handle them.", ERRORS),
     ("Options", "See [options](options.md) for each setting's default and range.", "Options"),
     ("Sessions", "", "Session"),
     (
@@ -76,7 +76,7 @@ SECTIONS = [
     ("Membership", "Guide: [members](../operations/members.md).", "Cluster Member LeaderChange"),
     (
         "Plugins",
-        "Guides: [deployment](../guides/deployment.md) and [integrations](../guides/integrations.md).",
+        "Guides: [frameworks](../guides/frameworks.md) and [integrations](../guides/integrations.md).",
         "contrib.asgi.Middleware contrib.asgi.lifespan contrib.asgi.with_lifespan contrib.wsgi.serve "
         "contrib.flask.Coord contrib.django.get_wsgi_application contrib.django.get_asgi_application "
         "contrib.celery.serve contrib.celery.LeaderScheduler "

@@ -1,4 +1,4 @@
-"""Serves a coordinator's metrics, health checks and status page over HTTP. Read-only.
+"""Serves a coordinator's metrics, health checks and dashboard over HTTP. Read-only.
 
     /metrics        metrics, for Prometheus
     /livez          200 if the background thread is running, even without a quorum, so a partition causes no restarts
@@ -80,7 +80,7 @@ class AsyncCoordinator(Protocol):
 
 
 def wsgi(coordinator: Coordinator | AsyncCoordinator, registry: CollectorRegistry = GLOBAL) -> WsgiApp:
-    """Return a WSGI app that serves the metrics, the health checks and the status page.
+    """Return a WSGI app that serves the metrics, the health checks and the dashboard.
 
     The app can be mounted at any path or served on its own. A request takes at most about a second.
     """
@@ -88,7 +88,7 @@ def wsgi(coordinator: Coordinator | AsyncCoordinator, registry: CollectorRegistr
 
 
 def asgi(coordinator: Coordinator | AsyncCoordinator, registry: CollectorRegistry = GLOBAL) -> AsgiApp:
-    """Return an ASGI app that serves the metrics, the health checks and the status page.
+    """Return an ASGI app that serves the metrics, the health checks and the dashboard.
 
     Requests run in the event loop's executor, so they never block the loop.
     """

@@ -54,7 +54,12 @@ def end_session(caller: Caller, session: int, timeout: float | timedelta | None)
 
 
 class Cluster:
-    """A coordinator's handle on the group's membership and leader."""
+    """A coordinator's handle on the group's membership and leader.
+
+    Even with `force=True`, you cannot remove the last voter or replace one of two, because the group could not reach a
+    quorum again. You cannot add a member while an existing member has no `bind` address. These changes raise
+    MembershipError.
+    """
 
     def __init__(self, coordinator: HasCaller | Caller) -> None:
         self._caller = caller_of(coordinator)

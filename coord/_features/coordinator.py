@@ -345,7 +345,8 @@ class Coordinator:
             again without the network, and with the same token. Another request recalls it. If this host is lost
             meanwhile, other callers wait as if the lock had been held. Cannot be combined with `permits` or `ttl`.
         metric_label: the value of the `name` label in this lock's metrics, such as "customer/*". Defaults to the lock's
-            name. Set it if the name contains an id or private data.
+            name. Set it if the name contains an id or private data. The dashboard and the log still show the full name,
+            so if a name would contain a secret, such as an API token, use a hash of the secret instead.
 
         Raises ConfigurationError for an invalid name, label or number.
         """
@@ -426,6 +427,27 @@ class Coordinator:
         on_busy: what to do if the lock is taken. "wait" waits up to `timeout` seconds (-1 waits forever) and then
             raises LockTimeout. "skip" returns None without calling the function. "raise" raises LockTimeout. "skip"
             and "raise" wait only if `timeout` is set.
+
+        The `hold` parameter can be in any position, and callers do not pass it. It is hidden from the signature that
+        Celery, APScheduler and `inspect` see. You can decorate methods, class methods, static methods, partials and
+        callable objects. Put this decorator below any decorator that registers the function, such as a route.
+
+        A parameter of a name function that is named like a parameter of the decorated function receives that argument,
+        or its default value. This includes methods, class-based views and Django's `method_decorator`. If the name
+        function has other parameters, such as `*args`, it receives all arguments of the call by position. A function
+        that cannot take them by position, such as `lambda customer, **_: ...`, receives them by keyword. Another
+        decorator below coord's may supply arguments and so shift the positions. In that case, pass the arguments of the
+        name by keyword.
+
+        Under `method_decorator`, a job's `run` raises TypeError and a schedule's runs fail, because neither can reach
+        the method. Apply `once` directly to the method, and `schedule` to a function or a bound method.
+
+        FastAPI uses an endpoint's return annotation as its response model. If the endpoint takes `hold`, `leadership`
+        or `key`, FastAPI sees the annotation only if it is a Pydantic model or a dataclass, which may be in a list or
+        an optional. coord adds `| None` if a call can be skipped. Any other annotation is hidden, and so is a model
+        that is not defined yet. coord warns if it hides a model, such as one in a union. Pass `response_model=` to the
+        route to filter such a response. A route whose status code allows no body, such as 204, needs
+        `response_model=None` if its annotation is a model.
 
         The other arguments are the same as for `lock`. A call raises LockLost if the lock was lost while it ran. Raises
         TypeError for a coroutine or generator function, or if the function returns an awaitable or a generator.
@@ -697,6 +719,9 @@ class Coordinator:
         In all other processes a call returns None, or raises NotHeld if `otherwise` is "raise". A parameter named
         `leadership` receives the `Leadership`. A transfer or a stop keeps the leadership until the running calls have
         ended. `resign` does not wait for them.
+
+        Put this decorator below any decorator that registers the function, such as a route. The `leadership` parameter
+        follows the same rules as the `hold` parameter of `locked`.
 
         The first call starts a campaign, unless the process already has a candidate, and waits up to 5 s for a leader
         to be elected. That campaign yields to any other candidate of this coordinator when no call is running. Calls

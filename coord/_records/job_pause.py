@@ -42,7 +42,7 @@ class Pause(NamedTuple):
         return not (self.resumed_by or self.has_expired) and (self.until is None or now < self.until)
 
     def as_json(self) -> dict[str, Any]:
-        """Return the fields that commands and the status page report, and that 0.3.0 stores."""
+        """Return the fields that commands and the dashboard report, and that 0.3.0 stores."""
         who = {"name": self.name, "by": self.by, "reason": self.reason}
         return {**who, "since": self.since, "until": self.ends, "resumed_by": self.resumed_by}
 

@@ -1,4 +1,4 @@
-"""Defines the state of a job, for `coord job`, `coord once ls`, the status page and the metrics.
+"""Defines the state of a job, for `coord job`, `coord once ls`, the dashboard and the metrics.
 
 The job's lock says whether it is running, and revisions order its attempts. Timestamps come from the clocks of
 different machines, so they decide only between records of earlier releases that have nothing else to compare.

@@ -1,4 +1,4 @@
-"""Reads the config keys of schedules, for the metrics, the status page and `coord once ls`.
+"""Reads the config keys of schedules, for the metrics, the dashboard and `coord once ls`.
 
 Workers store the due times, so a reader needs no time zone database.
 """

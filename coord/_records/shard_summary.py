@@ -1,4 +1,4 @@
-"""Compares the plan of a shard set with its locks, for the metrics, the status page and `coord shards ls`."""
+"""Compares the plan of a shard set with its locks, for the metrics, the dashboard and `coord shards ls`."""
 
 from __future__ import annotations
 

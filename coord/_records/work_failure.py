@@ -66,6 +66,10 @@ class WorkFailure(NamedTuple):
 
 
 def probation_after(ran: float) -> float:
+    """Return how long new work must run to count as recovered, if the failed work ran for `ran` seconds.
+
+    Twice that time shows that a crash loop has ended. A crash after a very long run counts as an isolated failure.
+    """
     if ran > _PROBATION_SECONDS_MAX:
         return _PROBATION_SECONDS_MIN
     return min(max(2 * ran, _PROBATION_SECONDS_MIN), _PROBATION_SECONDS_MAX)

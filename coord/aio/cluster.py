@@ -93,5 +93,5 @@ class Health:
         return await outcome_of(spawn(self.sync.leads))
 
     async def report(self) -> str:
-        """Return the data for the status page, as JSON."""
+        """Return the data for the dashboard, as JSON."""
         return await outcome_of(spawn(self.sync.report))

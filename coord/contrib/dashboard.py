@@ -28,6 +28,10 @@ def wsgi(here: Handle, *, authorize: Callable[[Any], str | bool | None], setting
     settings: a key prefix, such as "flags/". Every authorized user can then read and edit the settings under it. An
         empty prefix, or one under "coord/", raises ValueError.
 
+    The editor lists the first 1,000 settings, up to about 2 million characters. It does not show a value of more than
+    100,000 characters. An edit keeps the value's type, but the types inside a list or dict are not checked. If another
+    client changes a value during an edit, the page keeps the user's text and shows the other value.
+
     Raises TypeError if `here` is not a coordinator, or if `authorize` is not a regular function.
     """
     check_authorize(authorize)

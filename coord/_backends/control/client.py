@@ -49,8 +49,8 @@ def control_address(text: str | None, data_dir: str | None, *, listen: bool = Fa
     if text is None:
         if data_dir is None:
             raise ConfigurationError(
-                "No node was specified. "
-                "Pass --data-dir DIR or --control ADDRESS, or set COORD_DATA_DIR, COORD_CONTROL or COORD_ENDPOINTS."
+                "No data directory was specified. Pass your application's data directory with -d DIR, or set "
+                "COORD_DATA_DIR. For a group on other machines, pass --endpoints or set COORD_ENDPOINTS."
             )
         return address_in(data_dir, listen=listen)
     address = parse_bind(text, "control")

@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any, TypeVar, cast
 
 from coord._backends.control.errors import FAILED, NO_QUORUM, NOT_LEADER, USAGE, CommandError
+from coord._backends.control.job_listing import WorstJobs, cached_worst_jobs
 from coord._backends.control.lock_listing import list_locks, list_sessions
 from coord._backends.control.protocol import ConnectionClosed
 from coord._backends.control.requests import ControlOperation, ControlRequest
@@ -91,6 +92,12 @@ def _status(request: ControlRequest) -> dict[str, Any]:
 @_operation("problems")
 def _problems(request: ControlRequest, timeout: float) -> dict[str, Any]:
     return status_fields(overview_of(request.node.health(), timeout))
+
+
+@_operation("worst_jobs")
+def _worst_jobs(request: ControlRequest, limit: int, timeout: float) -> WorstJobs | None:
+    """Return up to `limit` of the jobs that the last `problems` operation has read. This never waits."""
+    return cached_worst_jobs(request.caller, limit)
 
 
 @_operation("health")

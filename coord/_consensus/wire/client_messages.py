@@ -232,7 +232,7 @@ class QueryRequest:
     - "members" (): rows of (name, address, voter, alive, match index, lag, time since the last contact or -1,
       incarnation), as this member sees them.
     - "history" (): rows of (how long ago or -1, term, leader, reason): see `coord.LeaderChange`; oldest first.
-    - "report" (): the contents of the status page, as JSON: see `coord._member.report`.
+    - "report" (): the contents of the dashboard, as JSON: see `coord._member.report`.
     - "health" (): `coord._reporting.group_facts.GroupFacts`, as JSON. Members of 0.5.0 and earlier answer UNSUPPORTED.
     - "probe_links" (): None. The members check their links, and "health" then shows the results. Members of 0.6.0 and
       earlier answer UNSUPPORTED.

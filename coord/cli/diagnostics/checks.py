@@ -571,7 +571,7 @@ def check_group(setup: MemberSetup, answers: Mapping[str, ProbeResult]) -> Findi
     if not others:
         return None
     found = f"another group named {setup.group!r} is responding at the address of {', '.join(others)}"
-    return Finding("group", ERROR, found, why, "Keep only one group. See docs/advanced/bootstrapping.md.")
+    return Finding("group", ERROR, found, why, "Keep only one group. See docs/advanced/elastic-groups.md.")
 
 
 def check_software(setup: MemberSetup) -> Finding:

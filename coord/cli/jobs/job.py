@@ -61,7 +61,7 @@ def add_parser(subparsers: Subparsers) -> None:
     parser.add_argument(
         "--for", dest="duration", type=seconds, metavar="DURATION", help="such as 90s, 1h30m or 2d; default: no end"
     )
-    parser.add_argument("--reason", default="", metavar="TEXT", help="shown by coord job show and the status page")
+    parser.add_argument("--reason", default="", metavar="TEXT", help="shown by coord job show and the dashboard")
     add(
         "resume",
         _resume,

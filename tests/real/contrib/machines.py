@@ -12,13 +12,14 @@ import shlex
 from contextlib import ExitStack
 from pathlib import Path
 
-from support.pages import blocks, read, run_shell
+from support.pages import blocks, inline, read, run_shell
 from support.ports import free_addresses
 from support.server import Server, environment
 
 PAGE = read("fixed-machines")
 (APP,) = blocks(PAGE)
-KEY, STORE_KEY, RESTART, *_, SAVE = blocks(PAGE, "sh")
+KEY, STORE_KEY, RESTART, *_ = blocks(PAGE, "sh")
+SAVE = inline("recovery", "coord snapshot save")
 (UNIT,) = blocks(PAGE, "ini")
 
 

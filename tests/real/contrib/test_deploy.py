@@ -57,7 +57,7 @@ def test_three_hosts_with_systemd(machines: Machines, directory: Path) -> None:
     assert unit_setting("StateDirectory") == "orders"
     assert variables["COORD_DATA_DIR"] == "/var/lib/orders"
     assert [server.get() for server in servers] == [1, 2, 3]
-    save = SAVE.replace("sudo /opt/orders/.venv/bin/", "").replace("/var/lib/orders", str(directory / "1" / "state"))
+    save = SAVE.replace("shared", str(directory / "1" / "state"))
     assert "confirmed by a quorum" in run_shell(save, directory)
     check_failover(servers)
 
@@ -152,7 +152,7 @@ def test_the_application_survives_a_recovery_and_a_restore(machines: Machines, d
             shutil.rmtree(directory / str(number) / "state")
 
     servers = start_group(machines)
-    run_shell(SAVE.replace("sudo /opt/orders/.venv/bin/", "").replace("/var/lib/orders", "3/state"), directory)
+    run_shell(SAVE.replace("shared", "3/state"), directory)
     assert follow(compare).endswith("group orders: equal\n")
     lose(servers, 1, 2)
 

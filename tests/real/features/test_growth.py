@@ -1,6 +1,22 @@
 """A call costs no more because the process has many other locks, watches or schedules, unless it is listed here.
 
-`python tests growth --functions 5` prints the counts, and the functions that grow.
+`python tests growth --functions 5` prints the counts, and the functions that grow. These were the worker's linear
+costs in 0.9.0, in thousands of bytecodes on Python 3.11. For comparison, an uncontended lock pair cost 5.4.
+
+    number of handles                                 10     100   1,000
+    Party.members()                                  3.3      30     590
+    Shards.owners()                                   59     570   5,900
+    adding and removing a shard item, as planner      80     220   1,400
+    declaring and withdrawing a schedule              63     140   1,000
+    job.trigger()                                     89     110     190
+
+An idle member used about 25,000 bytecodes a second. Its metrics and its checks for problems added about 180 a second
+for each lock, election, schedule, shard item or job key. A worker's metrics cost about 160 for each of its held or
+awaited locks whenever it publishes them, which it does less often if that is expensive.
+
+A block of a shared lock or a semaphore also gets slower with each other block of that lock that is open in a generator.
+The same applies to synchronous blocks in a `@contextmanager`, an `ExitStack` or a coroutine. A synchronous block also
+gets slower with each holder on its own event loop.
 """
 
 from __future__ import annotations

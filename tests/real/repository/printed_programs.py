@@ -48,7 +48,8 @@ def last_line(block):
 README = blocks((ROOT / "README.md").read_text(encoding="utf-8"))[0]
 (WORKER,) = blocks(read("tutorial"))
 LEADER, SECOND_LOOP, *_ = blocks(read("elections"))
-NIGHTLY, WEBHOOKS = blocks(read("schedules"))
+(NIGHTLY,) = blocks(read("schedules"))
+(WEBHOOKS,) = blocks(read("operating-jobs"))
 # A lock during the start makes an outage harder to survive, so the programs that can have one do.
 FASTAPI = deployment.MIGRATING_FASTAPI
 WSGI = deployment.MIGRATING_WSGI
@@ -60,7 +61,7 @@ REPORT = ("reports/last",)
 ALERTS = ("sends the alerts",)
 BIND = " --bind unix:http"
 PROGRAMS = {
-    "readme": script(README, prints=("has number",)),
+    "readme": script(README, prints=("goes to everyone",)),
     "tutorial": script(WORKER, prints=("wrote invoice",)),
     "elections": script(
         LEADER.replace("here.wait()", f"{SECOND_LOOP}here.wait()"), writes=("poller", "refunds/poller")

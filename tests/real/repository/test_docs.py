@@ -39,29 +39,27 @@ postgres://10.0.0.5/orders 30 True
 {'min': 2, 'max': 10}
 {'db/pool': {'min': 2, 'max': 10}, 'db/url': 'postgres://10.0.0.5/orders'}
 1
-changed meanwhile: postgres://10.0.0.6/orders
 True False
-put db/url postgres://10.0.0.6/orders
-idle
+put db/url postgres://10.0.0.5/orders
 """,
-    "config-details": "",
-    "elections": "done\nTrue\n",
+    "config-details": "changed meanwhile: postgres://10.0.0.6/orders\nidle\n",
+    "elections": "",
     "once": "",
     "metrics": "",
-    "locks": "reports/nightly\nrefunded\n",
+    "locks": "reports/nightly\nwriting page 0\nwriting page 1\nwriting page 2\n",
     "lock-details": "True\n",
     "health-checks": "",
     "options": "",
     "registers": "worker-1\nworker-1\n1 10\n0 True\n",
     "schedules": "",
+    "operating-jobs": "",
     "transactions": "7 ('paid',)\n",
-    "databases": "",
 }
 #: Pages whose code needs extra setup, and the module that tests each of them.
 ELSEWHERE = {
     "daemon": "health/daemon_programs.py",
     "fixed-machines": "contrib/machines.py",
-    "deployment": "repository/deployment_commands.py",
+    "frameworks": "repository/deployment_commands.py",
     "etcd": "etcd/test_limits.py",
     "fencing": "fencing/test_guards.py",
     "leader-recipes": "repository/test_leader_recipes.py",
@@ -94,8 +92,12 @@ def test_the_code_of_a_page_prints_the_expected_output(page: str, workdir: Path)
     code = [block for block in blocks(read(page)) if "from pydantic" not in block]
     if page == "locks":  # contrib/test_django_plugin.py runs the examples that need a project
         code = [block for block in code if "from shop." not in block]
+    if page == "elections":  # test_guide_effects.py runs the async loop, which needs another coordinator
+        code = [block for block in code if "async def" not in block]
+    if page == "config-details":  # its examples continue the guide's first example
+        code.insert(0, blocks(read("config-map"))[0].partition("print(")[0])
     # test_outages.py runs the programs that wait forever as printed.
-    ending = "here.wait(1); here.stop()" if page == "schedules" else "here.start()"
+    ending = "here.wait(1); here.stop()" if page in ("schedules", "operating-jobs") else "here.start()"
     assert forked_output("\n".join(code).replace("here.wait()", ending), workdir) == PRINTS[page]
 
 
@@ -204,14 +206,15 @@ asyncio.run(main())
 
 
 def test_blocking_work_ends_before_the_handover(workdir: Path) -> None:
-    code = blocks(read("asyncio"))[1].replace("@here.on_leader", "@(election := here.election('leader')).on_elected")
+    (code,) = (block for block in blocks(read("asyncio")) if "def run_in_thread" in block)
+    code = code.replace("@here.on_leader", "@(election := here.election('leader')).on_elected")
     assert forked_output(HAND_OVER.format(code=code), workdir).endswith("fetched\nsucceeded\n")
 
 
 @pytest.mark.parametrize("on_windows", [False, True])
 def test_a_signal_inside_a_hook_lets_its_cleanup_finish(on_windows: bool, workdir: Path) -> None:
     page = read("asyncio")
-    code = blocks(page)[3].replace("await asyncio.Event()", "signal.raise_signal(15); await asyncio.Event()")
+    code = blocks(page)[-1].replace("await asyncio.Event()", "signal.raise_signal(15); await asyncio.Event()")
     if on_windows:
         (call,) = re.findall(r"let the handler call `(.+?)`", page)
         handler = f"loop = asyncio.get_running_loop(); signal.signal(15, lambda *_: {call})"
@@ -224,7 +227,8 @@ with coord.from_env(data_dir="shared") as again:
 
 
 def test_the_code_for_asyncio(workdir: Path) -> None:
-    lifespan, _, shards, _ = blocks(read("asyncio"))
+    lifespan, refund, _, _, shards, _ = blocks(read("asyncio"))
+    assert forked_output(refund, workdir) == "refunded\n"
     for position in (1, 2):  # the second run continues from the checkpoint
         assert re.fullmatch(rf"{{0: '.+'}}\n{position}\n", forked_output(shards, workdir))
     assert (
@@ -267,7 +271,8 @@ OWN = "cleaned/{os.getpid()}"
 @pytest.fixture
 def examples(workdir: Path) -> list[str]:
     """Return the code blocks of integrations.md, and save the first, which the others import, in `workdir`."""
-    found = blocks(read("integrations"))
+    # test_deployment_guide.py and test_application_recipes.py run the factories and the migrations.
+    found = [block for block in blocks(read("integrations")) if not re.search("def create_app|migrate", block)]
     (workdir / "coordination.py").write_text(found[0].replace("/var/lib/app/coord", str(workdir / "data")))
     return found
 
@@ -501,8 +506,15 @@ def test_the_reasons_for_refusals_are_counted() -> None:
 
 
 def test_every_error_has_a_documented_remedy() -> None:
-    rows = re.findall(r"^\| (`\w+`(?:, `\w+`)*) \| [^|]+ \| [^|]+ \|$", read("errors"), re.MULTILINE)
-    names = [name for row in rows for name in re.findall(r"\w+", row)]
+    """The page gives the remedy of each base class, and links to each exception's own docstring."""
+    names = []
+    for base, links in re.findall(r"^\| `(\w+)` \| [^|]+ \| ([^|]+) \|$", read("errors"), re.MULTILINE):
+        names.append(base)
+        for name, anchor in re.findall(r"\[`(\w+)`\]\(api-exceptions\.md#coord(\w+)\)", links):
+            assert anchor == name.lower()
+            assert issubclass(getattr(coord, name), getattr(coord, base)), name
+            assert getattr(coord, name).__doc__, name
+            names.append(name)
     exceptions = read("api-exceptions").partition("\n## Exceptions\n")[2].partition("\n## ")[0]
     assert sorted(["CoordError", *names]) == sorted(re.findall(r"^### `coord\.(\w+)`$", exceptions, re.MULTILINE))
     assert all(issubclass(getattr(coord, name), coord.CoordError) for name in names)

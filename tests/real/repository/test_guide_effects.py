@@ -38,6 +38,8 @@ from support.ports import free_port
 from support.slow import slow, slow_after
 from support.waiting import LONG_WAIT, MAX_WAIT, until
 
+ASYNC_OPENING = 'import asyncio, coord.aio\nhere = coord.aio.from_env(data_dir="shared")\n'
+
 # ---------------------------------------------------------------------------------------------------------------------
 # elections.md and daemon.md
 
@@ -57,7 +59,7 @@ def test_the_leader_loop_moves_after_a_transfer_a_stop_and_a_kill(here, start):
 
     until(are_all_listed, "every worker is a candidate")
     first = until(polling_leader, "the leader polls")
-    command("elections", "coord election transfer", "--timeout", str(MAX_WAIT))
+    command("leader-recipes", "coord election transfer", "--timeout", str(MAX_WAIT))
     second = until(polling_leader, "the successor polls")
     assert second is not first
     until(are_all_listed, "the old leader stays a candidate")
@@ -82,16 +84,52 @@ def test_the_second_loop_has_its_own_election(here, console):
     assert second.ask(inline("elections", "here.election(") + ".name") == first.ask("here.name")
 
 
+def test_the_async_loop_moves_when_its_worker_stops(here, start):
+    code = ASYNC_OPENING + snippet("elections", "def poll_async")
+    code += "async def main():\n    async with here:\n        await asyncio.to_thread(input)\nasyncio.run(main())"
+    first = start(code)
+    until(lambda: here.config.get("poller", "").endswith(f"-{first.pid}"), "the first worker polls")
+    second = start(code)
+    first.send()
+    first.wait()
+    until(lambda: here.config["poller"].endswith(f"-{second.pid}"), "the second worker polls")
+
+
+def test_work_per_host_excludes_only_the_workers_of_that_host(console):
+    def worker(host, result='"pruned"'):
+        changes = {"socket.gethostname()": repr(host), '"pruned"': result}
+        return console(OPENING + snippet("leader-recipes", "def prune_cache", changes))
+
+    busy = worker("a", "print('pruning') or input()")
+    neighbor = worker("a")
+    busy.send("prune_cache()")
+    assert busy.read() == "pruning"
+    assert neighbor.ask("prune_cache()") == "None"
+    assert worker("b").ask("prune_cache()") == "'pruned'"
+    assert busy.ask("done") == "'done'"
+    assert neighbor.ask("prune_cache()") == "'pruned'"
+
+
+def test_only_a_process_with_the_setting_campaigns(console):
+    code = OPENING + snippet("leader-recipes", "def send_mail") + "here.start()\n"
+    without = console(code)
+    assert without.ask("mailer.leader()") == "None"
+    enabled = console(f"import os\nos.environ['SEND_MAIL'] = '1'\n{code}")
+    assert enabled.read() == "sending mail"
+    assert without.ask("mailer.is_leader") == "False"
+
+
 def test_leader_only_runs_the_body_only_in_the_leader(console):
-    code = OPENING + snippet("elections", "def tick")
+    code = OPENING + snippet("leader-recipes", "def tick")
     leader = console(code)
+    assert leader.output == "done\nTrue\nready\n"
     until(lambda: leader.ask("tick()") == "'done'", "the first process leads")
     assert console(code).output == "None\nFalse\nready\n"
     assert leader.ask("tick()") == "'done'"
 
 
 def test_a_schedule_above_leader_only_runs_in_the_leader(console):
-    code = OPENING + snippet("elections", "def cleanup") + "here.start()\n"
+    code = OPENING + snippet("leader-recipes", "def cleanup") + "here.start()\n"
     leader = console(code + 'here.election("leader").volunteer()\n')
     until(lambda: leader.ask("here.election('leader').leader() is not None") == "True", "the first process leads")
     standby = console(code)
@@ -150,21 +188,33 @@ def test_locked_takes_one_lock_per_customer(here, console):
     code = snippet("locks", "def charge", {"timeout=5": f"timeout={MAX_WAIT}"})
     worker = console(OPENING + code)
     with here.lock("customer/7"):
-        assert worker.ask("charge(8)") == "'customer/8'"
-        worker.send("charge(7)")
+        assert worker.ask("charge(8, 10)") == "'charged 10 to 8'"
+        worker.send("charge(customer=7, amount=20)")
         await_waiter()
-    assert worker.read() == "'customer/7'"
+    assert worker.read() == "'charged 20 to 7'"
+
+
+def test_several_locks_are_taken_in_the_order_of_their_names(here, console):
+    worker = console(OPENING + snippet("locks", "def transfer", {"timeout=5": f"timeout={MAX_WAIT}"}))
+    assert worker.ask("transfer(1, 1)") == "'transferred from 1 to 1'"
+    for source, target in (1, 2), (2, 1):
+        with here.lock("account/2"):
+            worker.send(f"transfer({source}, {target})")
+            await_waiter()
+            assert here.lock("account/1").acquire(blocking=False) is None
+        assert worker.read() == f"'transferred from {source} to {target}'"
 
 
 def test_the_locks_of_all_customers_share_one_series(host):
     code = OPENING + snippet("locks", "def charge", {"timeout=5": f"timeout={MAX_WAIT}"})
+    code += "charge(7, 10), charge(8, 10)\n"
     assert set(await_metric(host, code, r'name="(customer/.*?)"')) == {"customer/*"}
 
 
 @pytest.mark.slow
 def test_the_order_of_the_decorators_locks_the_route(console):
     pytest.importorskip("flask")
-    (code,) = (block for block in blocks(read("locks"), "text") if "def pay" in block)
+    (code,) = (block for block in blocks(read("lock-details"), "text") if "def pay" in block)
     body = 'return {"is_locked": here.lock("payments").locked()}'
     worker = console(f"import flask\n{OPENING}app = flask.Flask('shop')\n{code.replace('...', body)}")
     assert worker.ask("app.test_client().post('/payments').json") == "{'is_locked': True}"
@@ -174,7 +224,7 @@ def test_the_order_of_the_decorators_locks_the_route(console):
 def test_a_released_hold_cannot_write(here, start, flags):
     holder = start(OPENING + snippet("locks", "change.require(hold)", {"change.put(": "input('held\\n'); change.put("}))
     assert holder.read() == "held"
-    line = inline("locks", "coord lock release").replace("NAME", "reports/nightly")
+    line = inline("lock-details", "coord lock release").replace("NAME", "reports/nightly")
     output(*line.split()[1:], *flags, "-d", "shared")
     # The hold of a revoked lock ends immediately, and that of an ended session only after its TTL.
     with nullcontext() if flags else here.lock("reports/nightly", timeout=LONG_WAIT):
@@ -185,18 +235,17 @@ def test_a_released_hold_cannot_write(here, start, flags):
 
 
 def test_long_work_stops_when_its_hold_ends(here, start):
-    pause = '"reports/page", page); print("wrote"); hold.stopping.wait()'
-    holder = start(OPENING + snippet("locks", "hold.stopping.is_set()", {'"reports/page", page)': pause}))
-    assert holder.read() == "wrote"
+    holder = start(OPENING + snippet("locks", "hold.stopping.is_set()", {"page)": "page); hold.stopping.wait()"}))
+    assert holder.read() == "writing page 0"
     output("lock", "release", "reports/nightly", "--keep-session", "-d", "shared")
     holder.wait(code=1)
     assert "LockLost" in holder.errors
-    assert here.config["reports/page"] == 0
+    assert holder.output == "writing page 0\n"
 
 
 def test_the_async_endpoint_reports_a_busy_lock(here, start):
     with here.lock("customer/7"):
-        assert start(snippet("locks", "async def refund", {"timeout=5": "timeout=0.2"})).wait() == "busy\n"
+        assert start(snippet("asyncio", "async def refund", {"timeout=5": "timeout=0.2"})).wait() == "busy\n"
 
 
 def lock_of_kind(argument):
@@ -241,7 +290,8 @@ def test_work_that_renews_keeps_a_lock_beyond_its_ttl(here, console):
 
 
 def test_a_cached_lock_is_reused_until_another_process_needs_it(here, console):
-    worker = console(f"{OPENING}def token():\n    with {lock_of_kind('cached')} as hold:\n        return hold.token\n")
+    lock = f"here.lock('report', {inline('lock-details', 'cached=')})"
+    worker = console(f"{OPENING}def token():\n    with {lock} as hold:\n        return hold.token\n")
     # Every grant by the group has a new token.
     until(lambda: worker.ask("token() == token()") == "True", "an acquire does not involve the group")
     with here.lock("report", timeout=MAX_WAIT) as hold:
@@ -252,7 +302,7 @@ def test_a_cached_lock_is_reused_until_another_process_needs_it(here, console):
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# config-map.md and changing-settings.md
+# config-map.md, and the settings in operating-jobs.md
 
 
 @pytest.mark.slow
@@ -260,6 +310,18 @@ def test_concurrent_updates_are_not_lost(here, start):
     code = f"{OPENING}for _ in range(20):\n    {snippet('config-map', 'config.update(')}"
     workers = [start(code) for _ in range(3)]
     assert sorted(int(number) for each in workers for number in each.wait().split()) == list(range(1, 61))
+
+
+def test_the_command_turns_the_flag_on_for_sync_and_async_workers(console):
+    sync_worker = console(OPENING + snippet("config-map", "def checkout_page("))
+    async_worker = console(ASYNC_OPENING + snippet("config-map", "def checkout_page_async("))
+
+    def pages():
+        return {sync_worker.ask("checkout_page()"), async_worker.ask("asyncio.run(checkout_page_async())")}
+
+    assert pages() == {"'old checkout'"}
+    command("config-map", "coord put flags")
+    assert pages() == {"'new checkout'"}
 
 
 def test_a_transaction_with_a_conflict_changes_nothing(here, start):
@@ -283,8 +345,7 @@ def test_a_watch_reports_the_writes_of_another_process(here, start):
 
 
 def test_only_the_key_with_a_ttl_outlives_its_process(here, start):
-    changes = {"ttl=60": "ttl=3600", "here.stop()": "input(); here.stop()"}
-    worker = start(OPENING + snippet("config-map", "ephemeral=True", changes))
+    worker = start(OPENING + snippet("config-details", "ephemeral=True", {"ttl=60": "ttl=3600"}) + "input()")
     assert worker.read() == "idle"
     party = here.party("workers")
     assert (here.config["import/progress"], list(party.members().values())) == (0.4, ["idle"])
@@ -292,7 +353,7 @@ def test_only_the_key_with_a_ttl_outlives_its_process(here, start):
     worker.wait()
     until(lambda: "import/progress" not in here.config and not party.members(), "the process's keys are deleted")
     assert here.config["maintenance"] is True
-    start(OPENING + snippet("config-map", "ephemeral=True", {"ttl=60": "ttl=0.5"})).wait()
+    start(OPENING + snippet("config-map", "ttl=60", {"ttl=60": "ttl=0.5"})).wait()
     until(lambda: "maintenance" not in here.config, "the key expires")
 
 
@@ -300,7 +361,7 @@ def test_the_commands_change_and_restore_settings(here, console):
     def flags():
         return json.loads(worker.ask("json.dumps(dict(config.items('flags/')))").strip("'"))
 
-    page = "changing-settings"
+    page = "operating-jobs"
     worker = console("import json\n" + OPENING)
     assert command(page, "coord put flags") == ""
     here.config["flags/checkout"] = True
@@ -327,7 +388,7 @@ def test_the_commands_change_and_restore_settings(here, console):
 def test_the_watch_command_prints_the_history_and_then_waits(host, here):
     here.config["flags/a"] = 1
     here.config["flags/a"] = 2
-    line = inline("changing-settings", "coord watch")
+    line = inline("operating-jobs", "coord watch")
     watcher = host.start("-m", *line.split(), "-d", "shared", forked=True)
     assert [json.loads(watcher.read())["value"] for _ in range(2)] == [1, 2]
     here.config["flags/a"] = 3
@@ -365,7 +426,7 @@ def test_two_workers_sweep_once_per_due_time(here, start):
 
 
 def test_the_next_worker_continues_from_the_last_success(here, start):
-    code = snippet("schedules", "def send_webhooks", {'"webhooks", 300': '"webhooks", 1'})
+    code = snippet("operating-jobs", "def send_webhooks", {'"webhooks", 300': '"webhooks", 1'})
     with here.config.watch("webhooks/sent", conflate=False, timeout=MAX_WAIT) as events:
         for _ in range(2):
             before = here.config.get("webhooks/sent")
@@ -380,6 +441,20 @@ def test_the_next_worker_continues_from_the_last_success(here, start):
     assert ranges[0][0] == "the beginning"
     for (_, end), (since, _) in pairwise(ranges):
         assert datetime.fromisoformat(since) == datetime.fromisoformat(end)
+
+
+def test_a_busy_inner_lock_fails_a_run_only_with_a_timeout(here, console):
+    skips = inline("operating-jobs", '@here.locked("export", on_busy')
+    waits = inline("operating-jobs", '@here.locked("export", timeout').replace("30", "0.1")
+    code = OPENING
+    for name, decorator in ("skips", skips), ("waits", waits):
+        code += f"@here.schedule({name!r}, '@yearly')\n{decorator}\ndef {name}():\n    config['exported'] = True\n"
+    worker = console(code)
+    with here.lock("export"):
+        assert worker.ask("skips.run().outcome") == "'ran'"
+        assert worker.ask("waits()") == "LockTimeout"
+    assert worker.ask("skips.run().outcome, waits.last_success()") == "('done', None)"
+    assert "exported" not in here.config
 
 
 def test_the_table_of_timetables(console):
@@ -538,7 +613,7 @@ def test_the_custom_alert_fires_if_a_once_job_is_not_called(host):
         {"alertname": "DailyExportMissing", "eval_time": time, "exp_alerts": alerts}
         for time, alerts in (("25h", []), ("27h", [{}]))
     ]
-    (rules,) = blocks(read("prometheus"), "yaml")
+    (rules,) = blocks(read("once"), "yaml")
     promtool(host.directory, [({series: "0x1700"}, {"alert_rule_test": checks})], rules, "1h")
 
 

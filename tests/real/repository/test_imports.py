@@ -157,7 +157,7 @@ def test_each_command_is_listed_with_its_module():
 def test_the_help_groups_the_commands():
     text = commands.build_parser().format_help()
     assert all(
-        part in text for part in ("Everyday use ---\n    job ", "group ---\n    members ", "Advanced ---\n    txn ")
+        part in text for part in ("Everyday use ---\n    status ", "group ---\n    members ", "Advanced ---\n    txn ")
     )
 
 

@@ -35,7 +35,7 @@ from real.repository.guide_programs import (  # noqa: F401
     snippet,
     table,
 )
-from support.pages import inline
+from support.pages import blocks, inline, read
 from support.server_options import UVICORN_OPTIONS
 from support.slow import slow, slow_after
 from support.waiting import until
@@ -227,8 +227,17 @@ def test_the_handler_returns_503_after_the_majority_is_lost(harness):
     )
 
 
-#: The start of a mount in the table of operating-jobs.md, with the application's setup and the functions `get` and
-#: `post`, which return a response.
+def documented_mount(start, *, has_prefix):
+    """Return the manual's expression that mounts the dashboard and begins with `start`."""
+    if start == "DispatcherMiddleware":
+        line = inline("operating-jobs", start)
+        prefix = inline("operating-jobs", "settings=")
+        return line.replace("admin_name)", f"admin_name, {prefix})") if has_prefix else line
+    (line,) = re.findall(rf"{re.escape(start)}.*flags/.*\)", "".join(blocks(read("frameworks"))))
+    return line if has_prefix else re.sub(r', (settings="flags/"|{"settings": "flags/"})', "", line)
+
+
+#: The start of a mount, with the application's setup and the functions `get` and `post`, which return a response.
 MOUNTS = {
     "app.register_blueprint": """
 from flask import Flask
@@ -266,7 +275,7 @@ post = client.post
 def test_the_mounted_dashboard_shows_the_jobs_only_to_an_admin(console, mount):
     for module in "fastapi", "flask", "httpx":
         pytest.importorskip(module)
-    application = MOUNTS[mount].format(mount=inline("operating-jobs", mount))
+    application = MOUNTS[mount].format(mount=documented_mount(mount, has_prefix=False))
     web = console(snippet("schedules", "def sweep") + "users = [None]\nadmin_name = lambda _: users[-1]" + application)
     assert web.ask("get('/coord/jobs.json').status_code") == "403"
     web.ask("users.append('ada')")
@@ -302,12 +311,7 @@ def check_editor(here, web, admit):
 def test_an_admin_edits_the_settings_in_the_mounted_dashboard(here, console, mount):
     for module in "fastapi", "flask", "httpx":
         pytest.importorskip(module)
-    line = inline("operating-jobs", mount)
-    plain, function = re.search(r"(dashboard[.\w]*)\(here.*?\)", line).group(0, 1)
-    cells = table("changing-settings", "| framework |")
-    cell = cells["Flask" if function == "dashboard" else "ASGI, WSGI"]
-    assert f"`{function}" in cell
-    application = MOUNTS[mount].format(mount=line.replace(plain, function + re.search(r"\(.*?\)", cell)[0]))
+    application = MOUNTS[mount].format(mount=documented_mount(mount, has_prefix=True))
     web = console(f"{OPENING}users = [None]\nadmin_name = lambda _: users[-1]{application}{EDITOR}")
     check_editor(here, web, "users.append('ada')")
 
@@ -344,20 +348,20 @@ post = lambda path, json, headers: client.post(path, json, "application/json", h
 """
 
 
-@pytest.mark.parametrize("page", slow("operating-jobs", "changing-settings"))
-def test_the_dashboard_of_django_shows_values_only_with_a_prefix(here, console, page):
+@pytest.mark.parametrize("has_prefix", slow(False, True))
+def test_the_dashboard_of_django_shows_values_only_with_a_prefix(here, console, has_prefix):
     pytest.importorskip("django")
     here.config["flags/motto"] = "onwards"
-    web = console(DJANGO_SITE.replace("MOUNT", inline(page, 'path("coord"')))
+    web = console(DJANGO_SITE.replace("MOUNT", documented_mount('path("coord"', has_prefix=has_prefix)))
     assert web.ask("client.get('/coord/jobs.json').status_code") in ("302", "403")
     web.ask("client.force_login(User.objects.create_superuser('ada'))")
     assert web.ask("'<title>' in client.get('/coord/').content.decode()") == "True"
-    assert ("onwards" in web.ask("client.get('/coord/coord-settings.json').content")) == (page == "changing-settings")
+    assert ("onwards" in web.ask("client.get('/coord/coord-settings.json').content")) == has_prefix
 
 
 def test_djangos_test_client_follows_the_redirect_of_the_dashboard(console):
     pytest.importorskip("django")
-    web = console(DJANGO_SITE.replace("MOUNT", inline("operating-jobs", 'path("coord"')))
+    web = console(DJANGO_SITE.replace("MOUNT", documented_mount('path("coord"', has_prefix=False)))
     web.ask("client.force_login(User.objects.create_superuser('ada'))")
     assert web.ask("(page := get('/coord', follow=True)).redirect_chain") == "[('./coord/', 308)]"
     assert web.ask("'<title>' in page.text") == "True"
@@ -366,9 +370,9 @@ def test_djangos_test_client_follows_the_redirect_of_the_dashboard(console):
 @pytest.mark.slow
 def test_djangos_permission_allows_editing_settings_but_not_operating_jobs(here, console):
     pytest.importorskip("django")
-    web = console(DJANGO_SITE.replace("MOUNT", inline("changing-settings", 'path("coord"')) + EDITOR)
+    web = console(DJANGO_SITE.replace("MOUNT", documented_mount('path("coord"', has_prefix=True)) + EDITOR)
     web.ask("client.force_login(user := User.objects.create_user('ada'))")
-    app, name = inline("changing-settings", "coord_contrib.").split(".")
+    app, name = inline("operating-jobs", "coord_contrib.").split(".")
     permission = f"Permission.objects.get(content_type__app_label={app!r}, codename={name!r})"
     check_editor(here, web, f"user.user_permissions.add({permission})")
     assert web.ask("get('/coord/jobs.json').status_code") == "200"

@@ -230,6 +230,6 @@ def test_three_machines_survive_the_loss_of_the_leader(reader: Reader) -> None:
 
 @pytest.mark.skipif(PROGRAM is None, reason="needs Debian's package prometheus")
 def test_the_custom_rule_is_a_valid_file(tmp_path: Path) -> None:
-    (rules,) = blocks(read("prometheus"), "yaml")
+    (rules,) = blocks(read("once"), "yaml")
     (tmp_path / "rules.yml").write_text(rules)
     subprocess.run(["promtool", "check", "rules", tmp_path / "rules.yml"], check=True)

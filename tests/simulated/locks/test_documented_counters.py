@@ -1,4 +1,4 @@
-"""The counters of the README and the tutorial repeat no number, even if a worker loses its lock."""
+"""The tutorial's counter repeats no number, even if a worker loses its lock."""
 
 import re
 from unittest import mock
@@ -21,7 +21,7 @@ def load_counter(page, here):
 
 
 @pytest.mark.parametrize("knows_of_loss", [False, True])
-@pytest.mark.parametrize(("page", "key"), [("README.md", "reports/last"), ("docs/guides/tutorial.md", "invoices/last")])
+@pytest.mark.parametrize(("page", "key"), [("docs/guides/tutorial.md", "invoices/last")])
 def test_a_paused_worker_does_not_rewind_the_counter(page, key, knows_of_loss):
     with Group(virtual=True, seed=11) as group:
         healthy = group.leader()

@@ -13,10 +13,6 @@ costs in 0.9.0, in thousands of bytecodes on Python 3.11. For comparison, an unc
 An idle member used about 25,000 bytecodes a second. Its metrics and its checks for problems added about 180 a second
 for each lock, election, schedule, shard item or job key. A worker's metrics cost about 160 for each of its held or
 awaited locks whenever it publishes them, which it does less often if that is expensive.
-
-A block of a shared lock or a semaphore also gets slower with each other block of that lock that is open in a generator.
-The same applies to synchronous blocks in a `@contextmanager`, an `ExitStack` or a coroutine. A synchronous block also
-gets slower with each holder on its own event loop.
 """
 
 from __future__ import annotations

@@ -114,3 +114,39 @@ def start(host, here):
 @pytest.fixture
 def console(host, here):
     return lambda code: start_console(host, code)
+
+
+def write_coordination():
+    Path("coordination.py").write_text(snippet("integrations", "# coordination.py", {"/var/lib/app/coord": "shared"}))
+
+
+DJANGO_SITE = """
+import django
+from django.conf import settings
+from django.core.management import call_command
+from django.test import Client
+from django.urls import include, path
+settings.configure(
+    BASE_DIR=".",
+    COORD={"data_dir": "shared"},
+    SECRET_KEY="test",
+    ALLOWED_HOSTS=["testserver"],
+    ROOT_URLCONF="__main__",
+    DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}},
+    INSTALLED_APPS=[*(f"django.contrib.{app}" for app in ("auth", "contenttypes", "sessions")), "coord.contrib.django"],
+    MIDDLEWARE=[
+        "django.contrib.sessions.middleware.SessionMiddleware",
+        "django.contrib.auth.middleware.AuthenticationMiddleware",
+    ],
+)
+django.setup()
+urlpatterns = [MOUNT]
+call_command("migrate", verbosity=0)
+from django.contrib.auth.models import Permission, User
+client = Client()
+def get(path, **options):
+    response = client.get(path, **options)
+    client.cookies.load(response.get("Set-Cookie", ""))  # unlike a browser, the client ignores this header
+    return response
+post = lambda path, json, headers: client.post(path, json, "application/json", headers=headers)
+"""

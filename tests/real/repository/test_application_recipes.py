@@ -11,8 +11,7 @@ import pytest
 from real.health.daemon_programs import PROGRAM
 from real.health.hosts import get
 from real.repository import deployment_commands as printed
-from real.repository.guide_programs import OPENING, console, here, host, snippet, start  # noqa: F401
-from real.repository.test_integration_effects import DJANGO_SITE, write_coordination
+from real.repository.guide_programs import DJANGO_SITE, OPENING, console, here, host, snippet, start, write_coordination  # noqa: F401
 from support.command_line import parsed, run
 from support.pages import ROOT, blocks, inline, read
 from support.ports import free_port
@@ -71,7 +70,7 @@ def test_a_view_takes_the_lock_and_sees_the_flag_of_the_script(here, console, st
     web = console(application(framework))
     charge = "post('/charge/ada').text.replace(' ', '').strip()"
     with here.lock("customer/ada"):
-        assert web.ask("post('/charge/ada').status_code") in ("500", "503", "LockTimeout")
+        assert web.ask("post('/charge/ada').status_code") == ("LockTimeout" if framework == "django" else "503")
     until(lambda: web.ask(charge) == repr('{"charged":"ada"}'), "the request gets the lock")
     start(printed.SCRIPT).wait()
     assert web.ask(charge) == repr('{"charged":null}')

@@ -25,6 +25,7 @@ from real.repository.deployment_commands import (
 )
 from real.repository.guide_programs import (  # noqa: F401
     CONSOLE,
+    DJANGO_SITE,
     LIFESPAN,
     OPENING,
     await_waiter,
@@ -34,6 +35,7 @@ from real.repository.guide_programs import (  # noqa: F401
     host,
     snippet,
     table,
+    write_coordination,
 )
 from support.pages import blocks, inline, read
 from support.server_options import UVICORN_OPTIONS
@@ -129,10 +131,6 @@ def check_serves(host, here, line):
     here.config["signalled"] = True
     server.wait(code=None)
     assert f"finished/{due}" in here.config
-
-
-def write_coordination():
-    Path("coordination.py").write_text(snippet("integrations", "# coordination.py", {"/var/lib/app/coord": "shared"}))
 
 
 def test_every_row_in_the_table_of_frameworks_has_a_test():
@@ -314,38 +312,6 @@ def test_an_admin_edits_the_settings_in_the_mounted_dashboard(here, console, mou
     application = MOUNTS[mount].format(mount=documented_mount(mount, has_prefix=True))
     web = console(f"{OPENING}users = [None]\nadmin_name = lambda _: users[-1]{application}{EDITOR}")
     check_editor(here, web, "users.append('ada')")
-
-
-DJANGO_SITE = """
-import django
-from django.conf import settings
-from django.core.management import call_command
-from django.test import Client
-from django.urls import include, path
-settings.configure(
-    BASE_DIR=".",
-    COORD={"data_dir": "shared"},
-    SECRET_KEY="test",
-    ALLOWED_HOSTS=["testserver"],
-    ROOT_URLCONF="__main__",
-    DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}},
-    INSTALLED_APPS=[*(f"django.contrib.{app}" for app in ("auth", "contenttypes", "sessions")), "coord.contrib.django"],
-    MIDDLEWARE=[
-        "django.contrib.sessions.middleware.SessionMiddleware",
-        "django.contrib.auth.middleware.AuthenticationMiddleware",
-    ],
-)
-django.setup()
-urlpatterns = [MOUNT]
-call_command("migrate", verbosity=0)
-from django.contrib.auth.models import Permission, User
-client = Client()
-def get(path, **options):
-    response = client.get(path, **options)
-    client.cookies.load(response.get("Set-Cookie", ""))  # unlike a browser, the client ignores this header
-    return response
-post = lambda path, json, headers: client.post(path, json, "application/json", headers=headers)
-"""
 
 
 @pytest.mark.parametrize("has_prefix", slow(False, True))

@@ -70,6 +70,11 @@ def is_celery_child() -> bool:
     return imported("celery") is not None and role() is _CELERY_CHILD
 
 
+def is_development_server() -> bool:
+    """Return whether this process is Django's `runserver` or Flask's development server, or a child of its reloader."""
+    return _django_command() == "runserver" or flask_command() == "run" or _is_reloaded_child()
+
+
 def is_test_run() -> bool:
     """Return whether a test runner has started this process. Tests import jobs without running them."""
     return is_pytest or _program() in _TEST_RUNNERS or _has_django_test_environment() or _django_command() == "test"

@@ -152,9 +152,9 @@ class Serving:
         """Return whether this process is long-lived, and should end only after its coordinator has stopped.
 
         The children of pools and job runners normally end with `os._exit` or a signal. A child therefore counts only if
-        it is a web server's worker.
+        it is a web server's worker. A reloader may kill a development server at any time.
         """
-        if self.test_kit or frameworks.role() is not None:
+        if self.test_kit or frameworks.role() is not None or frameworks.is_development_server():
             return False
         if os.getpid() == self._created_in and not processes.is_fork() and not forks.is_multiprocessing_child():
             return True

@@ -97,6 +97,16 @@ def test_an_ordinary_end_is_not_a_kill(host, name):
     assert not list(host.data_dir.glob("serving-*"))
 
 
+def test_a_killed_development_server_does_not_count(host):
+    pytest.importorskip("django")
+    runserver = "import django.core.management, sys; sys.argv = ['manage.py', 'runserver', '--noreload']"
+    server = host.start("-c", f"{runserver}\n{DAEMON}")
+    server.read()
+    server.kill()
+    start(host).wait()
+    assert (host.data_dir / "kills").read_bytes() == b""
+
+
 def test_the_previous_release_starts_and_restores_after_kills(host, tmp_path_factory):
     release = unpack(PREVIOUS, tmp_path_factory.getbasetemp())
     start(host).wait()

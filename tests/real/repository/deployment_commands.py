@@ -13,6 +13,7 @@ from support.pages import blocks, inline, read
     WSGI,
     DJANGO_JOBS,
     DJANGO_VIEWS,
+    DJANGO_MIDDLEWARE,
     FLASK,
     TASKS,
     SCRIPT,

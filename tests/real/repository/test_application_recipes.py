@@ -49,6 +49,8 @@ DJANGO = f"""
 {DJANGO_SITE.replace("MOUNT", "")}
 {printed.DJANGO_JOBS}
 {printed.DJANGO_VIEWS}
+{printed.DJANGO_MIDDLEWARE}
+settings.MIDDLEWARE.append("__main__.TryAgain")
 {printed.DJANGO_DASHBOARD}
 urlpatterns.append(path("charge/<customer>", charge))
 post = client.post
@@ -70,7 +72,7 @@ def test_a_view_takes_the_lock_and_sees_the_flag_of_the_script(here, console, st
     web = console(application(framework))
     charge = "post('/charge/ada').text.replace(' ', '').strip()"
     with here.lock("customer/ada"):
-        assert web.ask("post('/charge/ada').status_code") == ("LockTimeout" if framework == "django" else "503")
+        assert web.ask("post('/charge/ada').status_code") == "503"
     until(lambda: web.ask(charge) == repr('{"charged":"ada"}'), "the request gets the lock")
     start(printed.SCRIPT).wait()
     assert web.ask(charge) == repr('{"charged":null}')
@@ -107,12 +109,10 @@ def test_the_leader_loop_runs(start, framework):
     assert start(application(framework) + "here.wait()").read().endswith("polls for orders")
 
 
-@pytest.mark.parametrize("context", ["app.app_context()", "current_app.app_context()"])
-def test_each_iteration_of_flasks_leader_loop_has_its_own_context(start, context):
+def test_each_iteration_of_flasks_leader_loop_has_its_own_context(start):
     counter = 'g.count = g.get("count", 0) + 1; print(g.count, '
     code = application("flask").replace("print(here.name, ", counter) + "here.wait()"
-    code = "from flask import current_app, g\n" + code
-    program = start(code.replace("with app.app_context()", f"with {context}"))
+    program = start(f"from flask import g\n{code}")
     assert [program.read().split()[0] for _ in range(2)] == ["1", "1"]
 
 

@@ -86,11 +86,13 @@ _MEAN_HOLD = (
 )
 
 #: If each new leader is killed before a scrape, and its lock passes straight to a standby, the election seems to have a
-#: leader that is not scraped. The difference is that no candidate gets old.
+#: leader that is not scraped. The difference is that no candidate gets old. A group with members need not scrape its
+#: candidates, and its members report such a loop in other ways.
 _ONLY_NEW_STANDBYS = (
     "max by (group, name) (last_over_time(coord_election_is_leader[1m])) "
     "unless on (group, name) coord_election_is_leader == 1 unless on (group, name) "
-    "(coord_election_is_leader and last_over_time(coord_election_is_leader[5m] offset 1m))"
+    "(coord_election_is_leader and last_over_time(coord_election_is_leader[5m] offset 1m)) "
+    "unless on (group) coord_raft_is_leader"
 )
 
 #: Only members know which items have no owner. Without members, as on etcd, count the items that workers wait for.
@@ -134,9 +136,11 @@ def _absent(seen_within: str) -> str:
 
 
 #: In a crash loop, an occasional scrape succeeds, which must not restart the wait. One restart exceeds the 10
-#: steps only if it takes five minutes. The short window ends the alert once the group reports steadily again.
+#: steps only if it takes five minutes. The short window ends the alert once the group reports steadily again. A
+#: program that cron starts every few minutes looks the same, except that it has never reported 4 minutes in a row.
 _MOSTLY_ABSENT = (
-    f"count_over_time(({_absent('10m')})[10m:30s]) > 10 and count_over_time(({_absent('10m')})[2m:30s]) > 0"
+    f"count_over_time(({_absent('10m')})[10m:30s]) > 10 and count_over_time(({_absent('10m')})[2m:30s]) > 0 "
+    "and max_over_time(count_over_time((max by (group) (coord_up))[4m:1m])[6h:1m]) >= 4"
 )
 
 _GROUP = "Group {{ $labels.group }}"
@@ -220,8 +224,8 @@ ALERTS = (
         f"Election {_NAME} has no leader.",
         "Check that the election's candidates are running, do not keep restarting, and can reach the group. Then "
         "check their logs.",
-        details="The alert also fires if no scraped candidate leads, and all are less than a minute old. If you stop "
-        "all candidates on purpose, the alert fires for an hour.",
+        details="On PostgreSQL and etcd, the alert also fires if no scraped candidate leads, and all are less than a "
+        "minute old. If you stop all candidates on purpose, the alert fires for an hour.",
     ),
     Alert(
         "CoordShardsUnowned",
@@ -312,8 +316,9 @@ ALERTS = (
         "Check that the application is running and does not keep restarting, that its workers can connect to the "
         "group, and that Prometheus can scrape them. If the group was removed on purpose, silence this alert for 6 "
         "hours.",
-        details="A node reported in the last 6 hours. The alert also fires if the metrics were missing for more than "
-        "half of the last 10 minutes, as in a crash loop. Silence this alert for a group that scales to zero.",
+        details="A node reported in the last 6 hours. The alert can also fire if a group that used to report "
+        "steadily was missing for most of the last 10 minutes, as in a crash loop. Silence this alert for a group that "
+        "scales to zero.",
     ),
     Alert(
         "CoordMemberNoLeader",

@@ -24,6 +24,7 @@ from coord._platform.lock_files import LockFile, probe
 from coord._platform.logs import Log
 from coord._platform.ownership import keep_owner
 from coord._platform.processes import this_process
+from coord._process.who_serves import Evidence
 from coord._reporting.group_facts import RESTART_SECONDS, RESTARTS_MIN
 from coord._reporting.work_problems import duration_text
 
@@ -63,7 +64,10 @@ class KillCounter:
     def _has_work(self) -> bool:
         caller = self._caller
         candidates = chain.from_iterable(ELECTIONS.get(caller).copy().values())
-        return (caller.declares_work and caller.serving.active) or any(each.is_main_loop for each in candidates)
+        # `coord.open` serves without being asked, even in a script that ends with `exec` or `os._exit`.
+        was_asked = caller.serving.explicit or caller.serving.evidence >= Evidence.REQUESTS
+        serves = was_asked and caller.declares_work and caller.serving.active
+        return serves or any(each.is_main_loop for each in candidates)
 
     def _release(self) -> None:
         if self._mark is not None:

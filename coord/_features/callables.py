@@ -39,6 +39,8 @@ _INSTANCES = ("self", "cls")
 _MAY_SKIP = "_coord_may_skip"
 #: The attribute of a wrapper that lists its `leader_only` decorators, outermost first. It is copied in the same way.
 _GUARDS = "_coord_guards"
+#: The attribute that has the `id` of the outermost `leader_only` wrapper, so that its copies can be told apart.
+_GUARD_ID = "_coord_guard_id"
 #: Stands for the instance of a method if a framework only creates it during the call.
 _UNKNOWN = object()
 
@@ -48,8 +50,11 @@ class Guard(Protocol):
 
     election: str
 
-    def admits(self) -> bool:
-        """Return whether a call would run the function. Campaigns, blocks and raises like that call."""
+    def admits(self, *, may_campaign: bool) -> bool:
+        """Return whether a call would run the function. Campaigns, blocks and raises like that call.
+
+        Without `may_campaign`, return True if the process has no candidate, and so leave the decision to the call.
+        """
 
     def leads(self) -> bool:
         """Return whether this process is known to lead. Never blocks."""
@@ -91,6 +96,8 @@ class Decorated:
         self._is_dummy = _is_django_dummy(self._fn)
         #: The `leader_only` decorators of the function. `wrap` passes them on to outer decorators.
         self.guards = _guards_of(self._fn)
+        #: Whether no other decorator is above the outermost guard. Such a decorator may lead for only one call.
+        self.has_direct_guard = _is_guard(self._fn)
         declared = signature_of(self._fn)
         (misuse.record_registered if decorator == "schedule" else misuse.record_guarded)(self._fn)
         self._wraps_generator = misuse.wraps_generator(self._fn)
@@ -223,6 +230,8 @@ class Decorated:
             setattr(wrapper, _MAY_SKIP, True)
         if self.guards:
             setattr(wrapper, _GUARDS, self.guards)
+        if self._decorator == "leader_only":
+            setattr(wrapper, _GUARD_ID, id(wrapper))
         if self._replaces_signature:
             wrapper.__signature__ = self._shown  # type: ignore[attr-defined]
         if run is not None or hasattr(wrapper, "run"):
@@ -271,6 +280,11 @@ class Decorated:
 def _guards_of(fn: Callable[..., Any]) -> tuple[Guard, ...]:
     found = (getattr(one, _GUARDS, None) for one in (fn, implementation(fn)))
     return next((guards for guards in found if isinstance(guards, tuple)), ())  # a mock has every attribute
+
+
+def _is_guard(fn: Callable[..., Any]) -> bool:
+    function = implementation(fn)
+    return getattr(function, _GUARD_ID, None) == id(getattr(function, "__func__", function))
 
 
 def _is_django_dummy(fn: Callable[..., Any]) -> bool:

@@ -10,12 +10,12 @@ from __future__ import annotations
 import math
 import os
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
 from coord._client.view import without_retry_advice
-from coord._features.callables import Guard
+from coord._features.callables import Decorated
 from coord._features.calls.caller import Caller, CallerVar, Jobs
 from coord._features.calls.transfer_warning import warn_if_cut_short
 from coord._features.jobs import rules
@@ -86,12 +86,14 @@ class JobInvocation:
         history: KeyHistory | None,
         time_limit: float | None,
         new_locks: NewLocks,
-        guards: Sequence[Guard],
+        function: Decorated,
     ) -> None:
         """Create a run. `history` holds the period keys that the job's key function returned earlier."""
-        self.guards = guards
+        # `in_memory` has no leader that would take the run instead.
+        self.guards = () if caller.serving.is_in_memory else function.guards
+        self._may_campaign = function.has_direct_guard
         #: Shared with the run's losses. See `RunLosses.guards`.
-        self._passed: dict[int, bool | None] = dict.fromkeys(map(id, guards))
+        self._passed: dict[int, bool | None] = dict.fromkeys(map(id, self.guards))
         self.key = period.key
         self._shown_name = shown_job(period.name)
         #: The lock that the run holds exclusively.
@@ -141,7 +143,7 @@ class JobInvocation:
 
         A caller that has asked for NotHeld gets it only if nothing else keeps the run from starting.
         """
-        guard = next((guard for guard in self.guards if not guard.admits()), None)
+        guard = next((guard for guard in self.guards if not guard.admits(may_campaign=self._may_campaign)), None)
         if guard is not None and not self.is_in_background:
             self.outcome = self.obstacle() or BUSY
             has_lock = bool(self.admission.holds)

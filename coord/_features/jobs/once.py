@@ -332,9 +332,7 @@ class JobSettings:
         history = self._history if is_own_key else None
         store = store or CoordinatorStore(self.caller)
         new_locks = partial(self._new_locks, period)
-        # `in_memory` has no leader that would take the run instead.
-        guards = () if self.caller.serving.is_in_memory else function.guards
-        return JobInvocation(self.caller, store, period, history, self._time_limit, new_locks, guards)
+        return JobInvocation(self.caller, store, period, history, self._time_limit, new_locks, function)
 
     def new_slot(self, priority: int) -> Lock:
         name = str(self.name)

@@ -38,7 +38,11 @@ class _Observed:
         return self._observer(*arguments, **keywords)
 
     def __getattr__(self, name: str) -> Any:
-        return getattr(self.__wrapped__, name)
+        try:
+            return getattr(self.__wrapped__, name)
+        except AttributeError:
+            # Granian's callables are native. With the attributes of a function, they count as coroutine functions.
+            return getattr(self._observer.__func__, name)
 
     @property  # type: ignore[misc]
     def __class__(self) -> Any:

@@ -35,8 +35,7 @@ def add_details(reply: Reply, connect: Callable[[], ControlClient], *, is_local:
     if len(reply["members"]) != 1 or not reply["quorum_ok"] or "problems" not in reply.get("operations", ()):
         return
     if any(problem.kind == "unreachable" for problem in problems_in(reply)):
-        reply["details"] = []  # further requests would only time out too
-        return
+        return  # further requests would fail too, so only the table of the members has anything to show
     deadline = clock() + _READ_SECONDS
     workers: list[str] = []
     try:

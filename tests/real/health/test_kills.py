@@ -28,6 +28,14 @@ def serve(*arguments):
 DAEMON = PRELUDE + "here = serve(); print(here.config.get('key'), flush=True); here.config['key'] = 1; sys.stdin.read()"
 #: Each of these ends one process, or one program of a process, in a way that is not a kill.
 ORDINARY = {
+    "script with coord.open": """
+import coord
+is_serving = threading.Event()
+here = coord.open(data_dir=os.environ["COORD_DATA_DIR"])
+here.schedule("job", 3600, immediately=True)(is_serving.set)
+is_serving.wait()
+os._exit(0)
+""",
     "forking job runner": "os.wait() if os.fork() else (serve(), os._exit(0))",
     "reloader that calls exec": """
 serve()
@@ -89,7 +97,7 @@ def test_old_kills_and_those_before_a_reboot_are_ignored(host):
         assert "has restarted" not in daemon.errors
 
 
-@pytest.mark.parametrize("name", slow_after(1, list(ORDINARY)))
+@pytest.mark.parametrize("name", slow_after(2, list(ORDINARY)))
 def test_an_ordinary_end_is_not_a_kill(host, name):
     host.run("-c", PRELUDE + ORDINARY[name])
     start(host).wait()

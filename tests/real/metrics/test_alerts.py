@@ -382,6 +382,8 @@ def test_a_crash_loop_fires_an_alert_but_restarts_and_missed_scrapes_do_not(tmp_
         fired = 'count(max_over_time(ALERTS{alertstate="firing"}[25m]))'
         checks = [returns(fired, {"{}": 1} if fires else {}, "25m"), returns("ALERTS", {}, "28m")]
         scenarios.append((series, {"interval": "10s", "promql_expr_test": checks}))
+    cron = {of("coord_up", "a"): (steady_for(6) + gap(24)) * 5}
+    scenarios.append((cron, {"interval": "10s", "promql_expr_test": [returns(fired, {}, "25m")]}))
     rules = render(tuple(alert for alert in ALERTS if alert.name == "CoordMetricsAbsent"))
     promtool(tmp_path, scenarios, rules, "10s")
 
@@ -399,6 +401,7 @@ def test_an_election_whose_leaders_are_killed_before_a_scrape_has_no_leader(tmp_
         (candidates("0 0 stale"), True),
         (candidates("0 1 1 stale"), False),  # recycled workers
         (candidates("0 0 stale") | old_standby, False),  # the leader is not scraped
+        (candidates("0 0 stale") | {of("coord_raft_is_leader", "a"): "1x60"}, False),  # a member knows the leader
     ]
     scenarios = []
     for series, fires in cases:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from contextlib import contextmanager
-from functools import partial
+from contextlib import contextmanager, nullcontext
+from functools import partial, wraps
 
 import pytest
 
@@ -218,6 +218,35 @@ def test_a_schedule_is_skipped_with_the_once_job_below_it(site):
     site["a"].schedule("job", 10)(site["a"].once("inner", key="k")(site["a"].leader_only("leader")(int)))
     site.run_until(NOON + 12)
     assert [(record.name, record.state) for record in records(site["a"].config)] == [("job", "failed")]
+
+
+def between(function, context=nullcontext):
+    @wraps(function)
+    def wrapper(*arguments, **keywords):
+        with context():
+            return function(*arguments, **keywords)
+
+    return wrapper
+
+
+@pytest.mark.parametrize("has_candidates", [True, False])
+def test_every_run_happens_in_the_leader_despite_a_decorator_in_between(site, caplog, has_candidates):
+    elect(site, *(site.names if has_candidates else ()))
+    for name in NAMES:
+        for worker in site.names:
+            site[worker].schedule(name, 10, attempts=1)(between(guarded(site, worker, name)))
+    site.run_until(NOON + 29)
+    assert [site.dues(name) for name in NAMES] == [[NOON + 10, NOON + 20]] * len(NAMES)
+    assert len(workers(site)) == 1
+    assert not warnings(caplog)
+
+
+def test_a_decorator_in_between_may_lead_for_one_call(site):
+    for worker in "ab":
+        here = site[worker]
+        function = between(here.leader_only("leader")(int), partial(here.election("leader").lead, timeout=3))
+        assert here.once("job", key=worker)(function).run().outcome == "ran"
+    assert site["a"].election("leader").leader() is None
 
 
 def test_a_job_that_only_calls_a_leader_only_function_runs_anywhere(site):

@@ -102,6 +102,15 @@ def test_a_dropped_generator_is_reported_once_and_keeps_its_lock(here, warnings,
     assert [text.startswith("Lock 'export' is still held") for text in warnings()] == [True]
 
 
+def test_native_channels_count_as_coroutine_functions(here):
+    async def app(scope, receive, send):
+        found.extend(map(inspect.iscoroutinefunction, (receive, send)))
+
+    found = []
+    asyncio.run(asgi.Middleware(app, here)({"type": "http"}, [].pop, [].append))  # built-in methods, as under Granian
+    assert found == [True, True], "asgiref warns about other callables"
+
+
 @pytest.mark.parametrize("wrap", [asgi.Middleware, asgi.with_lifespan])
 def test_the_application_reaches_the_server_through_receive_and_send(here, wrap):
     class Connection:

@@ -99,7 +99,7 @@ def test_a_paused_process_keeps_the_member(host: ManyProcesses) -> None:
             others[0].call("put", key="k", value=2, timeout=1.0)
         assert "no answer within 1 s" in str(caught.value)
         until(lambda: others[1].call("home") is None, "the worker to detach from the paused member")
-        with pytest.raises(coord.Unavailable, match=f"process {member.pid} has the lock"):
+        with pytest.raises(coord.Unavailable, match=f"process {member.pid} runs the member and is paused"):
             others[1].call("entry", key="k", linearizable=True, timeout=0.5)
         assert not any(process.call("runs") for process in others), "two processes run the member"
         member.resume()

@@ -67,7 +67,8 @@ def test_the_programs_have_a_docstring_and_use_no_private_name():
     for name, path in PROGRAMS.items():
         source = path.read_text()
         assert ast.get_docstring(ast.parse(source)), name
-        assert not re.search(r"(\.|import )_[a-z]", source), name
+        # os._exit is a documented function, despite its name.
+        assert not re.search(r"(\.|import )_[a-z]", source.replace("os._exit", "")), name
 
 
 @pytest.mark.slow

@@ -128,7 +128,7 @@ def test_a_stop_in_an_outage_does_not_advise_a_longer_wait(site, caplog):
     call(site, "b", 2)
     site.kill_member("a")
     finish(caller_of(site["b"]), 20)
-    assert "no result can be recorded" in caplog.text and "To wait longer" not in caplog.text
+    assert "the group has not confirmed the records" in caplog.text and "To wait longer" not in caplog.text
 
 
 def test_a_call_that_gives_up_does_not_count_later(site):

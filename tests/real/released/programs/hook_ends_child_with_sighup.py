@@ -24,3 +24,4 @@ def lead(leadership):
 here.start()
 done.wait()
 print("blocked:", signal.SIGHUP in signal.pthread_sigmask(signal.SIG_BLOCK, []))
+print("exiting")

@@ -41,6 +41,7 @@ _REASONS = {
     "--prefetch-multiplier": "Celery gives each waiting task its own pool process",
     "--without-mingle": "saves a second of Celery's start",
     "--timeout-graceful-shutdown 1": "a test of an unfinished background task waits for this timeout",
+    "--worker-reload-mercy 1": "a test of a stuck request waits for this timeout",
 }
 _PAGES = ("frameworks", "deployment", "integrations", "processes", "fixed-machines")
 

@@ -140,6 +140,9 @@ class Coordinator:
             second after that. With None, the work gets 20 s, and closing up to 5 s more, or with `voters=` the rest of
             the 20 s if that is longer. Blocks on daemon threads get at most 2 s.
 
+        The call does not wait for cancelled runs of jobs. A job that calls `stop` itself keeps its lock until the
+        session expires.
+
         Waiting calls raise an error, and later calls raise `ClosedError`. Locks from `acquire()`, and those of blocks
         that cannot continue during this call, are released, so first stop the work that they protect.
         A start that is in progress is aborted, and raises `ClosedError`.
@@ -328,7 +331,8 @@ class Coordinator:
 
         A handle is not re-entrant. Two handles exclude each other, even within one process.
 
-        shared: take a shared lock, which admits other shared holders but no exclusive holder.
+        shared: take a shared lock, which admits other shared holders but no exclusive holder. The request queues behind
+            any exclusive request that is already waiting.
         permits: the number of concurrent holders, as in a semaphore. Each holder gets a numbered slot with its own
             sequence of tokens. All users of the lock must pass the same number.
         priority: a number from -1000 to 1000. Requests with a higher priority are granted first.
@@ -340,13 +344,25 @@ class Coordinator:
         timeout: how many seconds a `with` statement waits for the lock before it raises LockTimeout. -1 waits forever,
             and None uses `default_timeout`.
         ttl: the hold expires after this many seconds (at least 0.1) unless you call `hold.renew()`. Like every hold,
-            it also ends when the session ends.
+            it also ends when the session ends. To survive a longer loss of connectivity, raise `session_ttl` too.
         cached: keep an uncontended lock for up to a second after its release, so that this process can acquire it
             again without the network, and with the same token. Another request recalls it. If this host is lost
             meanwhile, other callers wait as if the lock had been held. Cannot be combined with `permits` or `ttl`.
         metric_label: the value of the `name` label in this lock's metrics, such as "customer/*". Defaults to the lock's
             name. Set it if the name contains an id or private data. The dashboard and the log still show the full name,
             so if a name would contain a secret, such as an API token, use a hash of the secret instead.
+
+        A TTL starts when the lock is granted. If the request had to wait, coord renews the hold once before returning
+        it. The TTL expires on the holder first, because the holder measures it from just before it sends a renewal, and
+        subtracts a safety margin of 2% of the TTL, plus up to 0.25 s.
+
+        An expired TTL is final, even if the group was unavailable. `hold.lost` is set with the reason "ttl", and the
+        lock-delay then applies. In an election, `on_jeopardy` is not called beforehand.
+
+        A coordinator caches at most 128 locks. A cached lock that is not reused costs an extra log entry, in the
+        background. A hold is released normally if you read its `sequencer`, renew it, downgrade it, or require it in a
+        transaction. Metrics count a cached lock as held only while it is in use. `Lock.locked` and `Lock.describe`
+        report another process's cached lock as held if their recall fails.
 
         Raises ConfigurationError for an invalid name, label or number.
         """
@@ -504,19 +520,28 @@ class Coordinator:
             delay after a reboot or a restart of PostgreSQL, and a call with `lock_per_key` waits for a worker that is
             running another key without that option.
         attempts: the maximum number of starts per period, including those of workers that died. None means no limit.
-        retry: seconds to wait after a failed run before the job may start again. The caller gets the exception.
+        retry: seconds to wait after a failed run before the job may start again. The caller gets the exception. A wrong
+            clock cannot extend this delay, and clock skew does not shorten it. While the group is down, the delay
+            continues only for the machine that recorded the failure.
         keep: seconds for which the records of explicit keys and of the last 1,000 periods are kept. The current
-            period's record does not expire.
+            period's record does not expire. If `retry` is longer, records are kept for `retry` seconds instead.
         time_limit: seconds after which a run loses the job's lock and is recorded as failed. The function is not
             interrupted, so a later run may overlap it. The call raises LockLost when the function returns.
         lock_delay: seconds that the job's lock stays unavailable after its worker is lost. See `lock`.
         fenced: the job's writes are protected by `hold.token`, so its lock needs no lock-delay. See `lock`.
 
+        With `lock_per_key`, a run holds the lock "once:NAME" in shared mode, and "once:NAME/!/key=KEY" exclusively.
+        `hold` is the hold of the key's lock, and the metrics count all such locks under the name "once-key:*". A key
+        that is done or has no attempts left cannot run again until `keep` has passed. Use a new key, or raise
+        `attempts` for a key that has none left. A pause or a removal applies to the whole job, not to one key. Calls
+        during a pause are skipped, not queued. After a removal, completed keys can run again.
+
         Raises TypeError if the function or `key` is a coroutine or generator function, or returns an awaitable or a
         generator. If an outage ends the lease during a run, the call waits up to 20 times `session_ttl` to record its
         success. It raises LockLost if that fails, if the run was cancelled or repeated, or if the function may have
-        noticed the loss, as through `hold`. The function has then run, but may run again. Unavailable, QuotaExceeded
-        and similar errors raised before the function is called mean that the job did not start.
+        noticed the loss, as through `hold`. The function has then run, but may run again. If the function raises an
+        exception while the lock is lost, the call raises that exception without recording it. Unavailable,
+        QuotaExceeded and similar errors raised before the function is called mean that the job did not start.
         """
         return jobs.once(
             self._caller,
@@ -562,6 +587,7 @@ class Coordinator:
 
         when: a five-field cron expression, or an interval of at least 1 second, aligned to the Unix epoch.
         tz: the IANA name of the time zone, such as "Europe/Berlin", a `ZoneInfo`, a pytz zone, or `timezone.utc`.
+            Intervals ignore it. If the system has no time zone database, zones other than UTC need the tzdata package.
         grace: how many seconds after a due time a run or retry may still start. None means until the next due time.
         attempts: the maximum number of starts per due time, including those of workers that died. None means no limit.
         retry: seconds to wait after a failed run before the job may start again. None starts at one minute, and doubles
@@ -571,10 +597,23 @@ class Coordinator:
         lock_delay: seconds that the job's lock stays unavailable after its worker is lost. See `lock`.
         fenced: the job's writes are protected by `hold.token`, so its lock needs no lock-delay. See `lock`.
         jitter: each run starts up to this many seconds late. All workers compute the same delay from the name and the
-            due time. `due` is unchanged, and `grace` counts from the delayed start. Must be shorter than the period.
+            due time. `due` is unchanged, and `grace` and the overdue alert count from the delayed start. Must be
+            shorter than the period.
         immediately: if the group has not seen this name with this `when` and `tz`, run the job now for its latest due
-            time, regardless of `grace` and `jitter`. This happens once for the group, not at each start of a worker.
+            time, regardless of `grace` and `jitter`. This happens once for the group, not at each start of a worker. It
+            happens again if the stored timetable has expired, but does not repeat a due time that is recorded as done.
         replace: replace this process's schedule with the same name, if there is one. A run in progress finishes.
+
+        In a cron expression, a step restarts with its field, so `*/90 * * * *` runs hourly and `0 */48 * * *` runs
+        daily. coord logs a warning for both. To run every 90 minutes, pass the interval 5400.
+
+        If an expression restricts both the day of the month and the weekday, a day needs to match only one of them, so
+        `0 9 1 * MON` runs on the first of each month and on every Monday. If either field starts with `*`, as in `*/2`,
+        a day must match both. For the first Monday, use `0 9 * * MON#1`.
+
+        If the same function is declared again with the same timetable, as in an application factory, it replaces the
+        old function with a warning. `replace=True` suppresses the warning. To run a function on two schedules, register
+        the undecorated function under two names.
 
         Raises ConfigurationError for an invalid argument, or if the name has another schedule and `replace` is false.
         Raises TypeError if the function has other required parameters, or is a coroutine or generator function.
@@ -718,7 +757,8 @@ class Coordinator:
 
         In all other processes a call returns None, or raises NotHeld if `otherwise` is "raise". A parameter named
         `leadership` receives the `Leadership`. A transfer or a stop keeps the leadership until the running calls have
-        ended. `resign` does not wait for them.
+        ended. `resign` does not wait for them. A call that has started returns the function's result or raises its
+        exception, even if the leadership was lost meanwhile.
 
         Put this decorator below any decorator that registers the function, such as a route. The `leadership` parameter
         follows the same rules as the `hold` parameter of `locked`.

@@ -202,7 +202,7 @@ class ConfigMap:
         return await self._bridge.query(self.sync.popitem)
 
     async def setdefault(self, key: str, default: Any = None) -> Any:
-        """Return the value of `key`. If it does not exist, set it to `default` first."""
+        """Return the value of `key`. If it does not exist, atomically set it to `default` first."""
         misuse.record_write(key)
         return await self._bridge.query(self.sync.setdefault, key, default)
 

@@ -66,6 +66,9 @@ class Coordinator:
     `open` can be restarted on a new event loop, as FastAPI's test client does for each test. Until the first awaited
     call has started a lazy or forked handle, `session.state` is SUSPENDED and `config.age()` is infinite.
 
+    A callback or hook that is a regular function runs on a thread. If it returns an awaitable, that awaitable is run on
+    the event loop.
+
     A coroutine function is treated as follows:
 
     - As `on_revoked` or `on_jeopardy`, it runs to completion before the lock is released.
@@ -135,6 +138,10 @@ class Coordinator:
 
     async def call(self, function: Callable[..., T], *arguments: Any, **keywords: Any) -> T:
         """Run a short blocking call, such as `hold.renew`, on the coordinator's thread pool, and return its result.
+
+        Use it for `hold.renew`, `hold.downgrade`, `leadership.update_value` and `RegisterUnknown.resolve`. Instead of
+        the blocking `release` of a hold or a leadership, await `Lock.release` or `Election.resign`. The attributes of a
+        hold, and its methods `held`, `check` and `remaining`, never block.
 
         If the task is cancelled, a call that has already started continues. Raises TypeError for a coroutine function.
         """

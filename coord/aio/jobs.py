@@ -57,6 +57,16 @@ class AsyncJob(Protocol[JobResult, JobParameters]):
     A call runs the job unless it has already completed for the current period. It returns the function's result, or
     None if it did not run the function. Pass `key="..."`, or `due=...` for a schedule, to run a different period.
 
+    A call runs in the caller's task, with that task's context variables. Cancelling the call cancels the function,
+    including on a timeout or at the end of `asyncio.run`. The run counts as a failed attempt, unless the function has
+    already returned.
+
+    Closing an event loop without cancelling its tasks leaves the run's record in the "running" state, as a crash does.
+    The lock is released when the task is garbage-collected.
+
+    A regular function runs on a thread if it is a schedule's function or the `key` function. A name function runs on
+    the event loop, and must not block.
+
     In annotations, write `AsyncJob`, `AsyncJob[Result]` or `AsyncJob[Result, [Parameter, ...]]`.
     """
 

@@ -158,6 +158,9 @@ class Subscription:
 
     To wait until the subscription is open, await it or enter it with `async with`. Either form raises an error if the
     subscription cannot be opened. Exiting the `async with` block closes the subscription.
+
+    A subscription with a callback retries during an outage if it is created on an event loop, and is neither awaited
+    nor entered. Outside an event loop, the call that creates it blocks and raises like the synchronous one.
     """
 
     def __init__(self, feed: AsyncFeed[Any]) -> None:

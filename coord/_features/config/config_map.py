@@ -63,15 +63,39 @@ class ConfigMap(MutableMapping[str, Any]):
     """A replicated dict with string keys. Values can be None, bool, int, float, str, bytes, or lists and dicts of
     these.
 
+    A key is a str of 1 to 512 bytes in UTF-8. A key prefix is a plain string, in which "/" has no special meaning, so
+    the prefix "db" matches the key "dbx". Each key counts 256 bytes of overhead towards `max_state_bytes`.
+
+    An int must be between -2**63 and 2**64 - 1, a float must be finite, and a str must have no lone surrogates. Lists
+    and dicts can be nested up to 64 levels deep. Tuples and subclasses, such as `OrderedDict` and `IntEnum`, are
+    rejected, because they would be read back as a different type.
+
     Plain reads are monotonic and include this coordinator's own writes, but may lag the group by `age()` seconds. A
     member reads its local copy, and blocks only at startup until it has data. A client queries a member, except for
     cached keys. On Linux, a worker answers repeated reads from memory, with the result that its host's member would
     return. With `linearizable=True`, a read first contacts a quorum. Writes block until a quorum has stored them on
     disk.
 
+    Until a member is ready (see `Coordinator.wait_ready`), reads on the member and its clients behave as follows:
+
+    - If the member has data on disk, a `coord.Node` or a new worker waits up to 1 s for the group, and then reads the
+      stored data. That data lacks the writes that the member missed while it was down. After a crash, it may also lack
+      the writes of the member's last two seconds, or only its last write with `fsync="inline"`.
+    - If the member has no data and can reach its group, reads wait until it has caught up, or raise `Unavailable` after
+      their `timeout`.
+    - If the member has no data and cannot reach a majority, reads wait until 3 s after startup (the upper bound of
+      `election_timeout`), and then see an empty map.
+
+    The rules for a member without data also apply when you open a watch or query a lock or an election.
+
     `len`, `keys` and iteration include coord's own keys under "coord/", such as every job record. To copy the map, use
     `dict(config.items())`. `dict(config)` reads each key separately, and raises KeyError if another process deletes a
     key meanwhile.
+
+    A worker remembers single keys, present or absent, and prefixes with up to about 100 KiB. It forgets all of them
+    when it has 4,096, or about 8 MiB. The worker and its member each use one more file descriptor for this. A read
+    queries the member after a change of its key, after a takeover, and with `linearizable` or `min_revision`. Every
+    read queries the member if file descriptors are scarce, or if the worker runs as the user "nobody".
 
     A read from memory does not starve concurrent work. With `coord.aio`, every read lets other tasks run. Under gevent,
     every 100th read lets other greenlets run.
@@ -361,7 +385,7 @@ class ConfigMap(MutableMapping[str, Any]):
         raise KeyError(key)
 
     def setdefault(self, key: str, default: Any = None) -> Any:
-        """Return the value of `key`. If the key does not exist, set it to `default` first."""
+        """Return the value of `key`. If the key does not exist, atomically set it to `default` first."""
         try:
             self.compare_and_set(key, default, revision=ABSENT)
             return default
@@ -444,6 +468,9 @@ class ConfigMap(MutableMapping[str, Any]):
     ) -> Watch:
         """Watch the keys that start with `prefix`. Returns an iterator of events in revision order, without gaps.
 
+        An up-to-date watch survives a restart or change of its member, even if its keys have not changed for a long
+        time. Watches on other keys do not slow a write down.
+
         initial: first report the existing keys as put events, then the changes.
         conflate: if true, a slow reader gets only the latest change of each key. If the member had to catch up from a
             snapshot, the reader gets only the resulting differences. If false, the watch delivers every change, or
@@ -481,6 +508,11 @@ class ConfigMap(MutableMapping[str, Any]):
         - The iteration is in a `lead` block, in a job, or in a thread that the function has started.
         - The iteration is in a `leader_only` call, which may finish unless the leadership is lost. Its caller then
           receives the error.
+
+        If the error of an interrupted iteration ends the function, it counts as a return of None, although the wrappers
+        of `wrap_work` still see it. `Election.run` then campaigns again after a loss or a transfer, and otherwise
+        returns None. If the next event might have ended the loop soon, coord warns once per process that the code after
+        the loop did not run. A function that catches the error causes no warning.
         """
         with suggesting_retry(self._caller):
             return watch_keys(
@@ -587,7 +619,9 @@ def prepare_put(
 
 
 class Transaction:
-    """A set of changes that apply atomically at one revision. It can hold up to 128 changes, one per key.
+    """A set of changes that apply atomically at one revision.
+
+    A transaction can have up to 128 changes, one per key, and up to 128 requirements.
 
     A `with` statement commits at the end, unless the block raised an exception. The commit raises Conflict if a
     requirement on a key is not met, and LockLost or LeadershipLost if a required hold has ended.

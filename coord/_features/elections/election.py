@@ -67,6 +67,10 @@ class Election:
     campaigns again after `session_ttl`. Coroutine and generator functions are rejected with TypeError, and a hook that
     returns a coroutine or generator fails.
 
+    If an `on_elected` hook returns, the term continues. A hook that ends because of a loss or a transfer runs again in
+    the next term. Its exception still counts as a failure, except for `sys.exit()`. After a loss, a RetryableError,
+    OutcomeUnknown or OwnershipError is a failure only in `on_revoked`.
+
     If the lock is lost, the term ends immediately, even if the leader's work is still running. If that work has not
     stopped `stop_timeout` seconds later, the `on_stuck` action is taken. After resigning, the candidate keeps the lock
     until its work has stopped or its session ends, so no other candidate leads in the meantime.
@@ -168,8 +172,9 @@ class Election:
         """Campaign, and call `fn(leadership, *args, **kwargs)` on this thread once elected. Blocks until `fn` ends.
 
         `fn` should return soon after `leadership.stopping` is set. If leadership was lost or transferred before `fn`
-        ended, its result or exception is discarded and the candidate campaigns again. If this call has to start the
-        coordinator, it retries while the group is unavailable, like `Coordinator.wait`.
+        ended, its result or exception is discarded and the candidate campaigns again. A LeadershipLost from `fn` also
+        starts a new campaign. If this call has to start the coordinator, it retries while the group is unavailable,
+        like `Coordinator.wait`.
 
         Returns the result of `fn`, or None if another thread calls `close` or `resign` while this thread waits, for
         the election or in an iteration over a watch. Raises the exception from `fn`, Moved, or the error that stopped
@@ -193,7 +198,7 @@ class Election:
     def lead(self, timeout: float | timedelta | None = -1) -> Generator[Leadership, None, None]:
         """Return a context manager that waits to be elected on entry, and resigns on exit.
 
-        Use it as `with election.lead() as leadership`.
+        Use it as `with election.lead() as leadership`. A request to transfer the leadership is refused.
 
         timeout: how many seconds to wait before raising LockTimeout. -1 waits forever, and None uses `default_timeout`.
 

@@ -1,4 +1,7 @@
-"""Decides what the end of a leader's work means. docs/reference/lock-details.md has the same rules as a table."""
+"""Decides what the end of a leader's work means.
+
+The docstrings of `Election`, its `run` and `lead`, `Shards.on_assigned` and `leader_only` state these rules for users.
+"""
 
 from __future__ import annotations
 

@@ -93,7 +93,8 @@ class Leadership(Hold):
     stopped. The `lost` event is set when the term has ended for any reason.
 
     After a loss, each blocked call of a synchronous leader or shard function ends within about 2 s, so that the
-    function can check `stopping`. These calls keep their full timeouts:
+    function can check `stopping`. A lock wait raises LeadershipLost. Writes, reads and releases time out early, so a
+    sent write still raises OutcomeUnknown. These calls keep their full timeouts:
 
     - Calls after the function has seen the loss, because it is then cleaning up.
     - Cleanup in `on_revoked`, or during an exception. Releases still time out early after an unnoticed loss or a

@@ -89,6 +89,7 @@ def _clean_up(caller: Caller, period: Period, *, full: bool, by_clock: bool = Tr
     newest = ConfigMap(caller).get(NEWEST + period.name, linearizable=True)
     if newest is None and host is None:
         return 0  # All keys are explicit, and there may be very many.
+    # A job that has both periods and explicit keys reads all of its records when it deletes superseded periods.
     listing = _list(caller, period, whole=newest is not None and (full or is_due))
     now = caller.running_loop().wall_clock()
     current = record_path(period.name, newest) if isinstance(newest, str) else None

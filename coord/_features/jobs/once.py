@@ -109,6 +109,9 @@ class Job(Protocol[JobResult, JobParameters]):
     Celery or APScheduler accepts the call. They do not count as an attempt. If a plain call skips a key that has
     failed, it only logs a warning, at most once a minute.
 
+    The rules of `Coordinator.locked` for decorated functions also apply to a job, and to its `key` and `hold`
+    parameters.
+
     A method can be a `once` job, and `billing.charge.run()` is bound like `billing.charge()`. Put `@here.once` above
     `@classmethod` or `@staticmethod`. All instances share the job, unless the name is a function of `self`. To schedule
     a method, bind it first, as in `here.schedule("billing", 3600)(billing.charge)`.
@@ -124,6 +127,27 @@ class Job(Protocol[JobResult, JobParameters]):
     A run that has lost the job's lock, for any reason, does not start its function afterwards. If the function has
     already started, its synchronous calls to acquire another lock of the same coordinator raise LockLost, and a wait in
     progress ends within a second.
+
+    After an outage or during a stop, a run does not count if it has seen a loss, because its function may have returned
+    early. Each of these results reveals a loss, even if it concerns another lock:
+
+    - For any hold, leadership or shard, `held()` is false, `stopping` or `lost` is found set, `on_lost` is called, or a
+      task is cancelled. A call raises LockLost or LeadershipLost, or NotHeld for a lost hold.
+    - For an election or a shard that this process stopped holding during the run, `is_leader` is false, a `leader_only`
+      call is skipped, or the function reads the current leader or `owners()`.
+    - The session's `state` is not VALID, or its `id` has changed. While the session is not VALID, the function calls
+      `remaining()`, or a `locked` or `once` call is skipped as busy.
+    - The function registers a callback with `session.on_change`, `on_revoked`, `on_jeopardy` or `observe`.
+    - `check_sequencer` or a `FenceGuard` rejects its argument, or the function inspects a lock handle whose hold was
+      lost.
+
+    These results count on the job's own thread or task, and in copies of its context, as with `asyncio.to_thread`.
+    Checks of the run's own hold count on every thread. Checks by other jobs, leader loops and shards do not affect the
+    run.
+
+    The logger "coord.jobs" has the start and the result of each run at INFO. For a schedule, the logged `period` is the
+    due time. A failure of a scheduled run is logged at ERROR, with a traceback that starts in your function. If you
+    call the job yourself, you get the exception, and the failure is logged at INFO.
 
     In annotations, write `Job`, `Job[Result]` or `Job[Result, [Parameter, ...]]`.
     """
@@ -154,6 +178,9 @@ class Job(Protocol[JobResult, JobParameters]):
 
         The pause survives restarts. If the job's name is a function, pass the `name` to pause. Waits for the group, and
         raises the errors of `ConfigMap.put`.
+
+        The duration is measured by the group's clock, so an outage extends it, unless you paused the job on the machine
+        of a single-member group.
         """
         ...
 

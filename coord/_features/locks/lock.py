@@ -135,6 +135,10 @@ class Lock:
     thread pool, such as a FastAPI dependency. For custom thread pools and direct calls of `__exit__`, see the rules
     for matching `with` blocks in docs/internals/design.md.
 
+    If a `with` block ends during an outage of the group, coord waits 10 s for the group to confirm the release, and
+    then logs a warning. If the hold was still valid when the block ended, your program continues normally. Otherwise,
+    the `with` statement raises LockLost.
+
     A caller that would wait for its own `with` block gets AlreadyHeld. For a synchronous call on an event loop, the
     blocks of other tasks on that loop count too. A shared lock can be acquired again inside its own block through
     another handle. If that request has no timeout and is queued behind a writer, it raises AlreadyHeld, because the

@@ -66,7 +66,7 @@ class Barrier:
     def remove(self, timeout: float | timedelta | None = None) -> bool:
         """Remove the barrier and release all waiters, or return False if it does not exist.
 
-        Idempotent. See `ConfigMap.delete` for errors.
+        Idempotent. See `ConfigMap.delete` for errors. A removed barrier leaves no keys behind.
         """
         return self._config.delete(self._key, timeout=timeout)
 

@@ -134,7 +134,7 @@ class Party:
     """A named set of live processes, for example for service discovery.
 
     A coordinator that has joined is listed until it leaves, stops or loses its session. It rejoins automatically once
-    it has a new session. A `with` statement joins on entry and leaves on exit.
+    it has a new session. A `with` statement joins on entry and leaves on exit. An empty party leaves no keys behind.
 
     Each coordinator is listed under its own name, or under the handle's `member` name, with a value such as an address.
     If several handles of one coordinator join under the same name, the name is listed once, with the value of the

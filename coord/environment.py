@@ -82,10 +82,15 @@ def from_env(
     A process runs schedules, leader hooks and shard functions only after `start()`, a `with` statement, `wait()` or a
     plugin from `coord.contrib`, or if COORD_SERVE=1 is set. A forked child does not inherit a `start()`.
 
+    A restarted handle has a new session, without its holds, ephemeral keys, watches and party memberships. A candidate
+    campaigns again if `volunteer()` was called before the first start, once its previous leader function has returned.
+
     data_dir: the directory that the processes of this host share. A client ignores it.
     endpoints: the addresses of members, "dns+tcp://HOST:PORT", or the URL of etcd or PostgreSQL. COORD_ENDPOINTS also
         replaces the defaults that describe a member, and COORD_DATA_DIR, COORD_PEERS or COORD_SEEDS replaces this
         default. With etcd or PostgreSQL, the variables for members and keys are ignored, and a warning names them.
+    peers: ignored if COORD_SEEDS is set, and `expect` is then ignored too.
+    seeds: ignored if COORD_PEERS is set, as are `voters`, `expect` and `on_majority_lost`. The group is then fixed.
     name: the member's name. Each process, also of a client, is named `NAME-PID`.
     keys: replaced by COORD_SECRET or COORD_KEY. Ignored if COORD_ENDPOINTS selects etcd or PostgreSQL.
     options: COORD_OPTIONS replaces only the fields that it names.
@@ -98,6 +103,18 @@ def from_env(
         `session_ttl`, although it can still acquire new ones. This setting has no variable.
     serve: False keeps this process from running background work, even after `start()`. True has the effect of
         COORD_SERVE=1, even in commands and tests that import the handle. The variable takes precedence.
+
+    The member's helper process cannot start in a frozen application (PyInstaller), without an interpreter binary, or
+    after coord's files have been replaced. coord then logs a warning and runs the member on a thread. Under gevent it
+    uses greenlets, which a CPU-bound greenlet or a slow disk can stall.
+
+    With the mode "auto", the member stays on its thread if a helper could affect the application. That is the case if
+    this process has children, handles SIGCHLD or is a subreaper, or if PID 1 is part of the application. The member
+    also stays while a `coord` command is connected, if the `metrics` port serves the application's own metrics, and on
+    systems other than Linux.
+
+    With the mode "process" and under gevent, the helper is a child of the worker, so a loop that calls `os.wait()`
+    until no children remain hangs. With "auto", `os.wait()` may return the PID of the shell that starts the helper.
 
     Raises ConfigurationError for an invalid or contradictory setting. The message names the variable. Logs a warning
     for a setting that seems to leave this machine alone by accident, and for a variable that is set after this call.

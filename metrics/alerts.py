@@ -193,7 +193,13 @@ ALERTS = (
         f"Schedule {_NAME} is overdue by {{{{ $value | humanizeDuration }}}}.",
         "Run `coord job show NAME` to see the last run and the workers. If the run hangs, use `coord job cancel`. If "
         "the schedule was removed from the code, use `coord job remove`.",
-        details="A run that was due more than 9 minutes ago has failed or has not started.",
+        details="A run that was due more than 9 minutes ago has failed or has not started. A first attempt may run "
+        "for one period, until it blocks the next run, and the alert fires 10 minutes later. A run that fails once "
+        "and is not retried triggers this alert. After a second failure, even days later, `CoordJobsFail` fires "
+        "instead. A run that was skipped because of `grace` is overdue until the next run. A paused job is not "
+        "overdue, and its delay counts from the end of the pause. The alert resolves when a run succeeds, or when a "
+        "later run starts and none has failed. If a member is running, the alert fires even if every worker has "
+        "stopped.",
     ),
     Alert(
         "CoordWorkUnserved",
@@ -205,7 +211,8 @@ ALERTS = (
         f"{_GROUP} has schedules, elections or shards that no process serves.",
         "The logs name the work, and the reason why each process does not serve it. Add the plugin for your framework, "
         "call start() in the processes that should run the work, or set COORD_SERVE=1 for them.",
-        details="The alert cannot fire until a process has used its coordinator.",
+        details="The alert cannot fire until a process has used its coordinator. While a WSGI application is still "
+        "loading, as during a migration, the alert and the logged warning are postponed for up to 10 minutes.",
     ),
     Alert(
         "CoordJobPaused",
@@ -225,7 +232,10 @@ ALERTS = (
         "Check that the election's candidates are running, do not keep restarting, and can reach the group. Then "
         "check their logs.",
         details="On PostgreSQL and etcd, the alert also fires if no scraped candidate leads, and all are less than a "
-        "minute old. If you stop all candidates on purpose, the alert fires for an hour.",
+        "minute old. If you stop all candidates on purpose, the alert fires for an hour. On etcd, or if Prometheus "
+        "scrapes no member, scrape every worker, or the alert fires whenever an unscraped candidate leads. The alert "
+        "waits long enough for a failover with the default options. Increase its duration if `2 * session_ttl + "
+        "lock_delay` is longer.",
     ),
     Alert(
         "CoordShardsUnowned",
@@ -235,6 +245,9 @@ ALERTS = (
         f"{_GROUP} has shard items without an owner: {{{{ $value }}}}.",
         "Run `coord shards ls` to find the shard set. Check that its workers are running, and check their logs. If the "
         "set is no longer in use, delete its keys under coord/shards/.",
+        details="If a member is running, the alert fires even if every worker has stopped. Without members, it [uses "
+        "another metric](metrics.md#items-without-an-owner). The alert waits long enough for a failover with the "
+        "default options. Increase its duration if `2 * session_ttl + lock_delay` is longer.",
     ),
     Alert(
         "CoordLockHeldTooLong",
@@ -318,7 +331,8 @@ ALERTS = (
         "hours.",
         details="A node reported in the last 6 hours. The alert can also fire if a group that used to report "
         "steadily was missing for most of the last 10 minutes, as in a crash loop. Silence this alert for a group that "
-        "scales to zero.",
+        "scales to zero. On PostgreSQL and etcd, only the workers report metrics. If they all stop, this alert fires "
+        "instead of those for schedules and shards.",
     ),
     Alert(
         "CoordMemberNoLeader",
@@ -413,6 +427,9 @@ ALERTS = (
         f"or {per_node('max_over_time(coord_up[90s])')} == 0",
         f"{_MEMBER} has made no progress for more than 90 seconds, although its metrics are still served.",
         "The member's process may be paused or stuck in C code. Dump its thread stacks, then restart it.",
+        details="A worker whose member has not reported for 5 s exports `coord_up` as 0, and omits the member's "
+        "gauges. The alert therefore also fires if the member runs in a process with `registry=None`. Use the same "
+        "metrics settings in every process on a machine.",
     ),
     Alert(
         "CoordFsyncSlow",

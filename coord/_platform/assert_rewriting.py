@@ -3,6 +3,8 @@
 pytest rewrites every module of a package that has a plugin, and cannot use Python's bytecode for that. Without its own
 cache, it would compile hundreds of modules before the first test. The plugin runs too late to prevent it, because
 pytest imports `coord` first. An assertion that a user's test can trigger must therefore have its own message.
+
+Other import hooks that were installed before coord's finder miss these modules too.
 """
 
 from __future__ import annotations

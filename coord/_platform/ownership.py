@@ -21,7 +21,10 @@ LOCK = "LOCK"
 
 
 def keep_owner(path: str, descriptor: int | None = None) -> None:
-    """Give a new file, socket or directory the same owner as its parent directory, if this process runs as root.
+    """Give a new file, socket or directory to the service's user, if this process runs as root.
+
+    That user is the owner of the `LOCK` file beside it. If that file is missing or belongs to root, it is the owner of
+    the parent directory.
 
     A failure is logged instead of raised, because root itself can still use the file.
 

@@ -168,7 +168,13 @@ def begin_exit() -> None:
 
     If all processes are signalled, a worker gets SIGTERM, and SIGHUP from its master. uWSGI's handlers both call C's
     `exit`, and the second call would end the process in the middle of Python's exit. Python has no earlier hook, so a
-    duplicate that arrives before this call still does that.
+    duplicate that arrives before this call still does that, or hangs the worker.
+
+    The effect of a worker's own SIGTERM therefore depends on its state:
+
+    - An idle worker exits, and waits for running work. The master's SIGHUP is ignored during the exit.
+    - uWSGI ends a worker that is handling a request immediately, and skips Python's exit, so this function never runs.
+    - A worker that is already exiting ignores the signal for `stop_limits.DUPLICATE_SECONDS`.
     """
     if not _is_supervised_worker():
         return

@@ -70,7 +70,8 @@ def _is_election_failing(failure: WorkFailure, election: LockRow | None, now: fl
     if election and election["holders"]:
         # The failed term keeps the lock until its cleanup ends, and no work runs meanwhile.
         return now < failure.recovers_at or any(str(hold["token"]) == failure.token for hold in election["holders"])
-    # A lock-delay can postpone the next term. After that, a hook that still fails would have written a newer record.
+    # A lock-delay can postpone the next term by up to a minute, so the problem of an election without a leader stays
+    # that much longer. After that, a hook that still fails would have written a newer record.
     return now < failure.recovers_at + LOCK_DELAY_MAX / NANOSECONDS
 
 

@@ -49,7 +49,16 @@ def find_problems(facts: Facts) -> list[Problem]:
 
 
 def find_unchecked(facts: Facts) -> Iterator[Unchecked]:
-    """Yield the parts that could have a problem on this backend, and about which `facts` has no information."""
+    """Yield the parts that could have a problem on this backend, and about which `facts` has no information.
+
+    - If the store refuses writes or a quota is full, the store can itself cause unserved work, elections without a
+      candidate, overdue runs and lock waits, so those are not checked.
+    - A host that has no Raft leader, or is behind it, checks neither unserved work, overdue runs nor candidates.
+    - A healthy member may not reply to this host's survey, as with a bad link or an earlier release. Its links,
+      restarts and clock are then unknown.
+    - A command on PostgreSQL cannot see the elections that lost their candidates before the log was last compacted.
+    - If etcd denies the user its `Status` call, it is unknown whether etcd accepts writes.
+    """
     if facts.backend == "members" and (facts.members is None or facts.unreachable):
         yield Unchecked("members", (*MEMBER_KINDS, "clock"))
     elif isinstance(facts.members, dict):

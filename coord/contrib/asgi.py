@@ -57,6 +57,9 @@ class Middleware:
     The work starts after the application's own startup, and gets 20 s to finish before its shutdown. Both can use
     `here`. Without lifespan events, the work starts with the first request at the latest. If the group is unavailable,
     the worker logs a warning and keeps retrying. Tests start no work, except inside `coord.testing.in_memory`.
+
+    Daphne sends no lifespan events. It starts the work at its own startup if you wrap the application, and at the first
+    request if you call `app.add_middleware(...)`.
     """
 
     def __init__(self, app: Application, here: Handle) -> None:

@@ -98,7 +98,11 @@ def _imported(here: object) -> Any:
 class LeaderScheduler(Scheduler):  # type: ignore[misc]  # celery has no types
     """A Celery beat scheduler that sends tasks only while this process is the leader.
 
-    The election is named "celery-beat/NAME", where NAME is the app name.
+    The election is named "celery-beat/NAME", where NAME is the app name. The leader records each task in the config
+    map, under "celery-beat/NAME/", before it sends the task.
+
+    The records follow the rules of Celery's schedule file. An entry continues from its last run even if the entry
+    changes, and a missed task is sent once. A change of `timezone` or `enable_utc` resets all entries.
     """
 
     def __init__(self, app: Any, *arguments: Any, lazy: bool = False, **keywords: Any) -> None:

@@ -40,6 +40,13 @@ class Coord:
     A process serves from its first real request on. Under gunicorn, uWSGI, Granian, `flask run` and `app.run()`, it
     serves without a request, once the application has been created. Other programs that create the application, such
     as tests, commands and Celery, do not serve.
+
+    Granian's workers serve a second after the import that added the extension, or 15 s after a factory has added it.
+    Other servers, such as waitress, wait for the first request. So does a custom Flask command group that loads the
+    application before its `run` command starts.
+
+    Each run has its own application context. An exception in one of the application's teardown functions fails the
+    run, because that function may be committing the run's work.
     """
 
     def __init__(self, here: Handle, app: Flask | None = None) -> None:

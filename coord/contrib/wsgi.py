@@ -15,6 +15,10 @@ def serve(here: Handle) -> None:
     factory or a script, call this function last. If the group is unavailable, the worker logs a warning and keeps
     retrying. Running work finishes when the worker exits.
 
+    This plugin sees no requests. Under gunicorn and uWSGI, the work starts when the worker has loaded the application.
+    Under another server, it starts a second after the import that called this function. If a script or a factory
+    calls it outside an import, the work starts a second after the call.
+
     The master of gunicorn or uWSGI does not serve. Nor does a test run, a pool process, a reloader, or a command of
     Flask or Django that imports the module.
 

@@ -69,8 +69,14 @@ def _handle() -> coord.aio.Coordinator:
 def get_wsgi_application() -> Any:
     """Return Django's WSGI application, and run the background work in the server's workers. Does not block.
 
-    The work starts after the rest of wsgi.py, such as a migration. Raises ConfigurationError if the app is not
-    installed.
+    The work starts after the rest of wsgi.py, such as a migration. Under gunicorn and uWSGI, it starts when the worker
+    has loaded the application. Under another server, it starts a second after the import of wsgi.py, or 15 s after
+    this call if a script or a factory makes it outside an import. A real request always starts the work.
+
+    The plugin closes the database connections of each run. If that fails, it logs the error, and the run keeps its
+    result.
+
+    Raises ConfigurationError if the app is not installed.
     """
     application = django_wsgi.get_wsgi_application()
     caller = caller_of(_prepare())

@@ -29,7 +29,10 @@ def record_connection(connection: Any, **details: object) -> None:
 
 
 class AtomicCheck:
-    """Logs one warning, at the first release inside a transaction of the application."""
+    """Logs one warning, at the first release inside a transaction of the application.
+
+    The transaction that Django's TestCase opens around a test does not count.
+    """
 
     def __init__(self) -> None:
         self._warning = WarnOnce()

@@ -39,7 +39,10 @@ def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser(
         "node",
         help="run a member of a group until SIGTERM or Ctrl-C",
-        description="Run one member. Flags override environment variables, which override the --config file.",
+        description="Run one member. Flags override environment variables, which override the --config file. Options "
+        "from different sources are not merged, so a single --option flag overrides all options in the file. A member "
+        "with --voters leaves its elastic group after SIGTERM, so allow 20 s before SIGKILL. Such a member cannot use "
+        "--control, because its control socket must be in the data directory.",
         epilog="Prints one line at startup and one for each role change. Exit codes: 0 after SIGTERM or Ctrl-C, 1 "
         "the member failed, 2 a setting is invalid.",
     )

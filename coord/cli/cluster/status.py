@@ -38,12 +38,33 @@ _PROBLEM_SECONDS = 10.0
 _DESCRIPTION = """\
 Print the group's problems, such as failing jobs and dead members, and then its status.
 
-On a terminal, a group of one member shows its elections, jobs and workers. Otherwise, or with --raft, the command
-shows how many more failures the group tolerates, and one line per member and per election. For a group in PostgreSQL,
-it shows the sessions instead of the members, and for etcd the revision.
+On a terminal, a group of one member shows its elections, jobs and workers. It shows up to ten workers and ten jobs,
+with failing jobs first. `coord session ls` and `coord job ls` list them all. Otherwise, or with --raft, the command
+shows how many more failures the group tolerates, and one line per member and per election. HEALTH is healthy, behind,
+disk, down, wrong-key, wrong-data or unknown. Until a process has joined a group, the command prints what it is
+waiting for.
 
 A member knows only its own term, applied index and state hash, so select several members to compare them. Only the
-Raft leader knows the match index and lag."""
+Raft leader knows the match index and lag.
+
+For a group in PostgreSQL, the command shows the sessions instead of the members, and reports whether lock grants are
+delayed. A session is overdue if it has been silent for longer than its TTL. It expires once a running process has
+timed its lease. For etcd, the command shows the revision."""
+
+_EPILOG = """\
+With -o json, `conditions` has the known values of HEALTH by member. `failure_tolerance` is negative if the group
+cannot commit, or null if that is unknown. Until a process has joined a group, `waiting` has the reason.
+
+On PostgreSQL, the object has `group`, `database`, `epoch`, `applied_index`, `state_hash`, `keys`, `idle_s` (the time
+since the last write), `grants_delayed_s`, `needs_epoch` (the database was restarted, promoted or restored after that
+write) and `sessions`. Each session has `owner`, `session`, `ttl` and `silent_s`.
+
+After a failed start, each object also has the list `start_errors`, with the fields `data_dir`, `at` and `error`. Each
+failed start is also an `unreachable` problem, whose `name` is the data directory. If no member responds, the object
+has only `start_errors`, `problems`, `problem_count` and `unchecked`.
+
+exit codes: 0 all queried members responded, 1 a member was unreachable, 3 the endpoints are
+unavailable, 5 a member timed out"""
 
 #: For each selected node, its reply or the reason why there is none.
 Round = list[Reply | CommandError]
@@ -72,8 +93,7 @@ def add_parser(subparsers: Subparsers) -> None:
         "status",
         help="show the problems and the status of the group",
         description=_DESCRIPTION,
-        epilog="exit codes: 0 all queried members responded, 1 a member was unreachable, 3 the endpoints are\n"
-        "unavailable, 5 a member timed out",
+        epilog=_EPILOG,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     add_node_arguments(parser, several=True)

@@ -23,6 +23,8 @@ from coord.errors import ErrorKind
 _PYTHON_CONSTANTS = b"True", b"False", b"None"
 _SPELLING = "In JSON, write true, false or null."
 
+_PREVIOUS_HELP = "With --previous and -o json, the output has the field `previous` if the key existed."
+
 
 def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser(
@@ -30,7 +32,7 @@ def add_parser(subparsers: Subparsers) -> None:
         help="print a key's value; exits with 1 if the key does not exist",
         description="Print a key's value. In a pipe or a file, bytes are written unchanged, and a string gets a "
         "final newline. On a terminal, control characters other than newline and tab are escaped. Other types are "
-        "printed as JSON.",
+        "printed as JSON. To copy any value exactly, pipe `coord get KEY --json` into `coord put KEY - --json`.",
     )
     parser.add_argument("key", metavar="KEY")
     parser.add_argument("--linearizable", action="store_true", help="confirm with a quorum that the value is current")
@@ -41,7 +43,7 @@ def add_parser(subparsers: Subparsers) -> None:
     add_node_arguments(parser)
     parser.set_defaults(func=get)
 
-    parser = subparsers.add_parser("put", help="set a key and print its new revision")
+    parser = subparsers.add_parser("put", help="set a key and print its new revision", epilog=_PREVIOUS_HELP)
     parser.add_argument("key", metavar="KEY")
     parser.add_argument("value", metavar="VALUE", help="a string, or JSON if --json is set; pass - to read from stdin")
     parser.add_argument("--json", action="store_true", help="parse the value as JSON")
@@ -56,7 +58,9 @@ def add_parser(subparsers: Subparsers) -> None:
     add_node_arguments(parser)
     parser.set_defaults(func=put)
 
-    parser = subparsers.add_parser("delete", help="delete a key; exits with 1 if the key does not exist")
+    parser = subparsers.add_parser(
+        "delete", help="delete a key; exits with 1 if the key does not exist", epilog=_PREVIOUS_HELP
+    )
     parser.add_argument("key", metavar="KEY")
     parser.add_argument("--if-revision", type=int, metavar="N", help="delete the key only if it is at revision N")
     parser.add_argument("--previous", action="store_true", help="print the old value as JSON")
@@ -64,13 +68,25 @@ def add_parser(subparsers: Subparsers) -> None:
     add_node_arguments(parser)
     parser.set_defaults(func=delete)
 
-    parser = subparsers.add_parser("ls", help="list keys, optionally with their values")
+    parser = subparsers.add_parser(
+        "ls",
+        help="list keys, optionally with their values",
+        epilog="With -o json, the output is a list of keys. With --values, it is an object that maps each key to its "
+        "value.",
+    )
     parser.add_argument("prefix", metavar="PREFIX", nargs="?", default="")
     parser.add_argument("--values", action="store_true", help="include the values; with -o json, print an object")
     add_node_arguments(parser)
     parser.set_defaults(func=ls)
 
-    parser = subparsers.add_parser("watch", help="print the current keys, then every change, until Ctrl-C")
+    parser = subparsers.add_parser(
+        "watch",
+        help="print the current keys, then every change, until Ctrl-C",
+        epilog="If the worker that runs the member exits, the command waits up to 30 s for another worker to take the "
+        "member over, and continues after the last change that it printed. If that history has been compacted, it "
+        "prints the latest change of each key, and deletions get the current revision. With --from-revision, it fails "
+        "instead. On PostgreSQL and etcd, the command waits for a missing group, and then opens a session.",
+    )
     parser.add_argument("prefix", metavar="PREFIX", nargs="?", default="")
     parser.add_argument(
         "--from-revision", type=int, metavar="N", help="print the changes since revision N instead of the current state"

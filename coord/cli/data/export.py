@@ -46,7 +46,10 @@ all settings.
 
 --prune also guards against a nested file, such as {"flags": {"a": 1}} with --prune flags/. The command exits with 2
 if the file has no key under the prefix, but would have one if its levels were joined with "/", "." or ":". If the
-file does have a key under the prefix, as with --prune flags, the command warns and continues."""
+file does have a key under the prefix, as with --prune flags, the command warns and continues.
+
+With -o json, the output has `atomic` and `changes`, each with `kind` (add, change or delete) and `key`. A dry run adds
+`previous` and `value`, where they exist."""
 
 
 def add_parser(subparsers: Subparsers) -> None:

@@ -26,6 +26,9 @@ number was repeated, that no two holders overlapped, and that all replicas match
 all COORD_ variables, and removes its files afterwards."""
 
 _EPILOG = """\
+The takeover is fast because the other workers can prove that the leader has exited. After the loss of a machine, they
+wait for its session to expire.
+
 The demo also ignores PROMETHEUS_MULTIPROC_DIR. With --keep, the workers' journals keep growing, so do not leave it
 running for days.
 

@@ -71,7 +71,10 @@ def add_parser(subparsers: Subparsers) -> None:
         "log and the snapshot, and prints the error of a failed start. With endpoints, it checks the PostgreSQL "
         "database, or the connection to etcd or the members, instead. It also lists the problems of a running "
         "group, and fails if the group cannot commit or a member is down.",
-        epilog="exit codes: 0 all checks passed, possibly with warnings; 1 a check failed",
+        epilog="If both a member and endpoints are configured, pass --endpoints as a flag to check the connection to "
+        "members. A failed start appears in the findings 'last start' and 'data'. A failed start alone is only a "
+        "warning if the application has stopped, because the cause may have been fixed. "
+        "Exit codes: 0 all checks passed, possibly with warnings; 1 a check failed.",
     )
     add_arguments(parser)
     add_endpoints(parser)

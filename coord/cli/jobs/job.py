@@ -50,13 +50,27 @@ def add_parser(subparsers: Subparsers) -> None:
         parser = commands.add_parser(name, help=summary, description=f"{summary[0].upper()}{summary[1:]}. {details}")
         if action is not _ls:
             parser.add_argument("name", metavar="NAME")
-            parser.add_argument("--item", metavar="ITEM", help="one item of the schedule set NAME")
+            parser.add_argument(
+                "--item", metavar="ITEM", help="one item of the schedule set NAME; run and cancel require it for a set"
+            )
         add_node_arguments(parser)
         parser.set_defaults(func=partial(_perform, action))
         return parser
 
-    add("ls", _ls, "list each job's state, last result and next due time")
-    add("show", _show, "show a job's workers and recent attempts, with their tracebacks")
+    add(
+        "ls",
+        _ls,
+        "list each job's state, last result and next due time",
+        "With -o json, a schedule set also has `set`, with the counts `items`, `failing`, `overdue`, `running`, "
+        "`waiting` and `paused`.",
+    )
+    add(
+        "show",
+        _show,
+        "show a job's workers and recent attempts, with their tracebacks",
+        "With -o json, a schedule set also has `set`, as in `coord job ls`, and `items`, each with `item`, `state`, "
+        "`due`, `failures`, `running_on` and `error`.",
+    )
     parser = add("pause", _pause, "prevent new runs", "A run in progress continues. The pause survives deployments.")
     parser.add_argument(
         "--for", dest="duration", type=seconds, metavar="DURATION", help="such as 90s, 1h30m or 2d; default: no end"
@@ -85,7 +99,8 @@ def add_parser(subparsers: Subparsers) -> None:
         "cancel",
         _cancel,
         "end the run in progress",
-        "The run counts as failed. Unless the job is paused, its schedule or a later call retries it.",
+        "The run counts as failed. Unless the job is paused, its schedule or a later call retries it. With -o json, "
+        "`key` is null if the run had no record.",
     )
     parser.add_argument("--run", metavar="KEY", help="the key of the run, if the job runs several in parallel")
     add(

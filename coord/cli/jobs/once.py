@@ -51,7 +51,15 @@ machine, more often than the job is due. For example, call it every minute from 
 The job is done when the command exits with 0. It is retried after any other exit code, or if coord terminated the
 command because its lock was at risk. COORD_JOB_NAME, COORD_JOB_KEY and COORD_LOCK_TOKEN are set in its environment.
 
-If the group's only member is not running, coord starts that member from DIR temporarily."""
+Without --backfill, coord treats a past KEY as the newest period, and the real current period as an old one. The
+current period's record then expires unless its key is used again within two days, so that period could run twice.
+
+Each run is included in the job metrics of the member's machine. With --endpoints, a run appears only in the metrics
+that are derived from the job's record. The workers' metric_patterns do not apply to NAME.
+
+If the group's only member is not running, coord starts that member from DIR temporarily. Meanwhile, `coord node`
+or a coord.Node fails to start, because it needs exclusive use of DIR. If root runs coord and DIR cannot hold sockets,
+coord fails."""
 
 _LS_DESCRIPTION = """\
 List the runs of all jobs, and the next due time of each schedule."""
@@ -59,6 +67,9 @@ List the runs of all jobs, and the next due time of each schedule."""
 _LS_EPILOG = """\
 A second table lists the schedules, in this machine's time zone. NEXT is the first due time that has not been
 completed, so it can be in the past. OVERDUE shows a delay of more than 5 s.
+
+With -o json, `schedule` has `when`, `tz`, `next` and `overdue`. A schedule without a record has one entry, with the
+state "scheduled", the key of its next run, and a null `began`.
 
 Without the permission read=once:, the command warns, and may show an interrupted run as running."""
 

@@ -33,7 +33,18 @@ web-1. `coord run-if-leader` with -d has the name of its member.
 
 The lock passes on when the leader's hooks, its run function and its leader_only calls have returned. Async
 functions are cancelled. coord cannot wait for code that only checks is_leader. In a run function or an async hook,
-sys.exit() ends the process, so return instead."""
+sys.exit() ends the process, so return instead.
+
+exit codes:
+  0  The successor leads. If CANDIDATE already leads, nothing changes.
+  1  There is no such candidate, another transfer is in progress, or the leader would not campaign again, as in lead()
+     or with --once. Nothing changes.
+  1  The chosen candidate has left or died. The next candidate is elected, and the error names it. A death costs the
+     usual failover time.
+  5  The leader has not responded within 10 s, for example because it is frozen. The request is withdrawn, and nothing
+     changes.
+  5  The leader's work has not stopped. The leader keeps the lock until the work stops, and takes its on_stuck action
+     after stop_timeout."""
 
 
 def add_parser(subparsers: Subparsers) -> None:

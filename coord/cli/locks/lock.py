@@ -35,7 +35,7 @@ List the locks that this node knows about. Elections are listed as election:NAME
 
 _LS_EPILOG = """\
 DELAYED is the remaining lock-delay of a lost lock, or of a semaphore's first delayed slot. For a cached lock, which
-may be idle, HELD shows "cached".
+may be idle, HELD shows "cached", and the holder has "cached": true in the JSON output.
 
 The column COMMAND, and the JSON fields command and pid, appear only if a holder is `coord lock run`,
 `coord once run` or `coord run-if-leader`. The process id is the one on the holder's own host. `coord election ls`,

@@ -42,6 +42,7 @@ _GRACE_SECONDS = 10.0
 TERMINATION_HELP = """\
 The command runs in its own process group. If the lock or leadership is about to be lost because the node or the
 cluster has stopped responding, the process group gets SIGTERM, and then SIGKILL before another client can acquire it.
+If the session is ended on etcd, the process group gets SIGKILL at the next renewal, without SIGTERM.
 
 If coord receives Ctrl-C, SIGTERM or SIGHUP, it sends SIGTERM to the process group, and SIGKILL after the grace period.
 A second signal sends SIGKILL immediately. Ctrl-Z is ignored, because the lease cannot be paused. The grace period
@@ -49,7 +50,7 @@ applies to every process in the group. If the command exits on its own, any proc
 
 If coord itself is killed or suspended, a watchdog process kills the process group in time. On Linux, the kernel also
 kills the command when coord dies. Processes that leave the process group or switch to another user cannot be killed.
-The command can use the terminal, but without job control."""
+The command can use the terminal, but without job control. An executable script without a #! line runs under /bin/sh."""
 
 #: The termination reason when this process receives a signal.
 _SIGNALLED = "coord received a signal"

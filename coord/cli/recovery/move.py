@@ -42,6 +42,7 @@ def add_parser(subparsers: Subparsers) -> None:
         help="close the group and migrate its data to PostgreSQL or etcd",
         description="Close the group to writes and lock grants, wait until all locks are released, and copy its data "
         "to PostgreSQL or etcd. An interrupted move can be repeated or undone.",
+        epilog="With -o json, the output has `group` and `to`, which is null after an undo.",
     )
     parser.add_argument(
         "--to",

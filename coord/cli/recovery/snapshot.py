@@ -91,7 +91,8 @@ def _add_save(actions: Subparsers) -> None:
         help="save the state of the group to a file",
         description="Save the state to FILE atomically. A running member first confirms its state with a quorum, so "
         "the backup includes every write acknowledged before the command started. For a stopped member, the command "
-        "reads the data directory up to the last entry that is known to be committed.",
+        "reads the data directory up to the last entry that is known to be committed. On PostgreSQL, it saves the "
+        "committed state. You can restore that file to members or to PostgreSQL.",
     )
     parser.add_argument("file", metavar="FILE")
     parser.add_argument("--local", action="store_true", help="save this member's state without contacting a quorum")
@@ -117,10 +118,14 @@ def _add_restore(actions: Subparsers) -> None:
         "with a copy of the same file and the same --peers. Then start all "
         "members. The old group's sessions are ended, which releases their locks and deletes their ephemeral keys. "
         "Fencing tokens and revisions continue above those of the old group, and its members are rejected. For "
-        "PostgreSQL, run it once with --endpoints, before any process uses the group there.",
+        "PostgreSQL, run it once with --endpoints, before any process uses the group there. It creates the group in "
+        "one transaction, and --group or COORD_GROUP overrides the backup's group name. It refuses an existing group, "
+        "and a backup with unfinished two-phase commits or of a group that `coord move` has closed.",
         epilog="Each group restored from the same file needs its own --attempt number. Restores on this machine are "
         f"recorded in FILE{HISTORY_SUFFIX}. By default, a member joins the latest attempt if it has not been restored "
-        "for that attempt yet. Otherwise a new attempt starts.",
+        "for that attempt yet. Otherwise a new attempt starts. That file keeps fencing tokens increasing on this "
+        "machine even if the clock was set back. The command requires --attempt if it cannot write that file or lock "
+        "the backup, as with a read-only backup on NFS.",
     )
     parser.add_argument("file", metavar="FILE")
     parser.add_argument(

@@ -57,13 +57,27 @@ class Client(Coordinator):
     client attaches to another member and keeps its session, locks and watches.
 
     Plain reads are monotonic and include the client's own writes. They block until the member responds, and raise
-    `Unavailable` if no member does.
+    `Unavailable` if no member does. `timeout=0` therefore fails, except for keys in `cache` or reads from memory.
 
     The constructor does not connect. Call `start`, or use a `with` statement.
 
     A client with `cache` can get a result that is newer than its cache, from an uncached read, a `Conflict`, a watch
     event or a lock grant. The next cached read could then return older data, so the client bypasses the cache until it
-    has caught up, which takes one or two round trips.
+    has caught up, which takes one or two round trips. Reading an uncached key can thus slow down the cached ones, so
+    include all keys that you read often. A cache that has caught up keeps serving reads while no member is reachable.
+
+    A `coord.Node` on a thread reads its own copy of the state instead, and a `Node` with `mode="process"` is a client
+    that caches the whole map. When a write returns on a `Node` on a thread, that node's watches have already received
+    the event. On a client the event arrives shortly afterwards, so a conflating watch may report more intermediate
+    values.
+
+    A `Node` on a thread and an etcd client report the events of one revision in the transaction's order, and other
+    clients in key order. In `Compacted.revision`, such a `Node` reports the newest revision that it has discarded, and
+    a client may report a later revision. On PostgreSQL, every process has a copy of the state, so its reads and watches
+    behave like those of a `Node` on a thread.
+
+    `health().leads()` refers to the coordinator's own member, or to the member that the workers share. It never passes
+    on a client that connects to endpoints.
     """
 
     def __init__(
@@ -83,10 +97,12 @@ class Client(Coordinator):
         """Create a client without connecting it.
 
         addresses: the addresses at which this client can reach members. One is enough, because the client discovers
-            the others. The client picks one address at random as its preferred member, and uses other members only
-            while that member is unavailable. "dns+tcp://HOST:PORT" uses all addresses of HOST, and resolves the name
-            again whenever the client needs another member. A string such as "etcd://10.0.0.5:2379,10.0.0.6:2379"
-            connects to an etcd cluster, and "postgresql://USER:PASSWORD@HOST/DATABASE" stores the group in PostgreSQL.
+            the others. The client picks one address at random as its preferred member, on this host if there is one,
+            and uses other members only while that member is unavailable. It switches back 10 to 20 s after that member
+            has recovered, or minutes later if the outage was long or repeated. "dns+tcp://HOST:PORT" uses all addresses
+            of HOST, and resolves the name again whenever the client needs another member. A string such as
+            "etcd://10.0.0.5:2379,10.0.0.6:2379" connects to an etcd cluster, and
+            "postgresql://USER:PASSWORD@HOST/DATABASE" stores the group in PostgreSQL.
         group: the group's name.
         name: the name that identifies this client to other processes: 1 to 54 printable ASCII characters, without
             spaces or "~". Several clients may share a name. Defaults to the host name and the process id.

@@ -80,18 +80,29 @@ class Node(Coordinator):
         expect: how many of `peers` must be running to bootstrap the group. If it equals the number of peers, a wiped
             disk can never create a second group. None waits for all peers, or for a majority after an election
             timeout. With `seeds`, this is the number of seeds that must report that they have no data. It must then be
-            more than half of them, and defaults to all.
+            more than half of them, and defaults to all. A member need not list itself in `seeds`. If `expect` is one
+            greater than the number of seeds, as with two addresses and `expect=3`, the member's own address counts as
+            the missing seed. With an even higher `expect`, the process can only join a group.
         join: never bootstrap a group. Wait to be added with `cluster.add` or `cluster.replace`.
         seeds: an alternative to `peers`: the addresses of some members, as a list or a comma-separated string. This
             member joins or rejoins their group, or bootstraps one with them. It waits while no seed is reachable.
             With `voters`, "dns+tcp://HOST:PORT" tracks all addresses of HOST. In that case `bind` defaults to PORT on
             every interface, `advertise` to the local address that DNS lists, `expect` to `voters`, and `name` to the
-            host name plus a random suffix that is stored in `data_dir`.
+            host name plus a random suffix that is stored in `data_dir`. `bind` and `advertise` must then use PORT, and
+            the host in `advertise` must be an IP address. Without `advertise`, the host in `bind` must be an IP address
+            or `*`. The system may send one DNS query for each search domain. To avoid the extra queries, use a fully
+            qualified HOST with a trailing dot, such as `orders.shop.svc.cluster.local.`. A slow name server does not
+            delay the member.
         leave_on_stop: make `stop` demote this member to a learner, provided that three voters remain. The member
-            becomes a voter again when it restarts.
+            becomes a voter again when it has restarted and caught up. Without this option, a stopped voter still counts
+            towards the size of the group, so a group of five that is scaled down to two has no quorum. After all
+            members have stopped, the group needs two of its three remaining voters to resume. The member remains a
+            voter if it is killed, or if the demotion fails or takes more than 60% of the timeout of `stop`. It also
+            gives up its vote briefly whenever it moves to another process.
         voters: the number of voters to maintain: 3, 5 or 7. The group then adds, promotes and removes members
             automatically. Requires `seeds` and `data_dir`, but the directory is disposable. With None, the membership
-            changes only on request.
+            changes only on request. Cannot be combined with `peers` or `leave_on_stop`. If the group has too many
+            voters, the oldest voter becomes a learner.
         on_majority_lost: what to do when the group has lost a majority of its voters. With "wait", the group stays
             unavailable. With "recover" and DNS seeds, the survivors continue as a new group once DNS no longer lists
             the others. Recovery may lose acknowledged writes.

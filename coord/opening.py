@@ -85,7 +85,10 @@ def open(
         `Coordinator.wait` and `Election.run` retry a start that fails because of an outage.
     serve: whether this process runs schedules, leader hooks and shard functions. With None it does, unless it is known
         not to be a long-lived worker, like gunicorn's master or a pool process. The environment variable COORD_SERVE
-        (1, 0 or auto) takes precedence.
+        (1, 0 or auto) takes precedence. With None, a process that is not a worker may still serve its work if no other
+        process does. A server's master starts after 15 s, and stops when its preload ends or when other processes serve
+        all of its work. A pool process, or the child of RQ or `multiprocessing`, starts after 3 s and serves until it
+        exits.
 
     `start()` does nothing on a running handle. After `stop()`, calling `start()` or entering a `with` statement
     restarts it with a new session. Decorators and handles keep working after a restart, but watches and party

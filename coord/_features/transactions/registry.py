@@ -66,7 +66,8 @@ class Transactions:
             Each connection is then closed, or returned to its pool. While `connect` fails or reaches a standby, this
             worker logs a warning, leaves recovery to the other workers, and keeps trying.
             Pass `pool.connection`, `pool.getconn` or `engine.connect` directly, not wrapped in a `lambda`. A gunicorn
-            master with `--preload` also calls `connect`, so do not share a pool across the fork.
+            master with `--preload` also calls `connect`, so do not share a pool across the fork. Prefer a dedicated
+            connection, because requests that wait for locked rows can exhaust a pool that recovery needs.
         mode: the mode that is passed to `enlist`.
         work: for three-phase commit, on a `coord.Node`. `work(connection, argument)` performs the work that another
             member requested with `call`, on one of four additional threads. An exception is a vote to abort.

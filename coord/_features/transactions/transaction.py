@@ -67,6 +67,12 @@ class DistributedTransaction(Transaction):
         mode: "prepare", "marker" (for at most one resource), or "best effort" (for any object with `commit()` and
             `rollback()`). None selects "prepare" if the resource type supports it, and otherwise "marker".
 
+        A transaction can have up to 32 participants. A child process that is forked in the block gets ForkedError if it
+        tries to end the transaction.
+
+        While a commit in "marker" mode has reserved a config key, `put_async` of that key fails immediately instead of
+        waiting. A reserved key still expires when its `ttl` elapses or its session ends.
+
         On PostgreSQL, a `ROLLBACK`, a `COMMIT` or `set_isolation_level()` in the block raises HeuristicMixed. coord
         cannot distinguish `RESET ALL` from a `ROLLBACK`, so reset settings individually. A psycopg connection can use
         pipeline mode inside the block, but not when you enlist it or when the transaction commits.
@@ -82,10 +88,15 @@ class DistributedTransaction(Transaction):
 
         A SQLAlchemy Session is flushed before the transaction is prepared, and is usable again after any failure. If it
         has read from a second engine, call its `commit()` or `rollback()` before you enlist it. Run statements such as
-        `SET LOCAL` after `enlist`, not in an `after_begin` hook. Errors in its commit event handlers are logged.
+        `SET LOCAL` after `enlist`, not in an `after_begin` hook. SQLAlchemy's commit events fire after the commit
+        decision, so writes made by their handlers are not part of the transaction. Errors in those handlers are logged.
 
         Django's `on_commit` hooks run in the order of enlistment, and their exceptions propagate as with `atomic()`. If
         the connection is lost after the decision, coord reconnects once to commit the branch before it runs the hooks.
+
+        Under `coord.testing.in_memory`, a Django `TestCase` or an in-memory SQLite database of Django gets a plain
+        `atomic()` block. A `TransactionTestCase` on PostgreSQL or a SQLite file runs the real protocol, but without
+        background recovery, so call `Transactions.resolve` if you need it.
         """
         self._caller.require("transactions")
         self._check_open()
@@ -125,6 +136,10 @@ class DistributedTransaction(Transaction):
         Raises TransactionAborted if nothing was committed, and TransactionInDoubt if the outcome is atomic but unknown.
         Raises HeuristicMixed if only a part may have committed, and OutcomeUnknown if the only participant did not
         respond to its commit.
+
+        `TransactionAborted.retryable` is true for a conflict, a deadlock, a serialization failure, a timeout, a lost
+        connection and a server crash. It is false for a lost lock, a violated constraint, a missing permission, a
+        rejected login and a full disk.
 
         After an interrupt such as Ctrl-C, the call waits up to 2 s for the group's decision, and commits or rolls back
         accordingly. It then waits up to 2 s for the group to record that, and raises the interrupt. The database calls

@@ -97,10 +97,10 @@ class Client(Coordinator):
         """Create a client without connecting it.
 
         addresses: the addresses at which this client can reach members. One is enough, because the client discovers
-            the others. The client picks one address at random as its preferred member, on this host if there is one,
-            and uses other members only while that member is unavailable. It switches back 10 to 20 s after that member
-            has recovered, or minutes later if the outage was long or repeated. "dns+tcp://HOST:PORT" uses all addresses
-            of HOST, and resolves the name again whenever the client needs another member. A string such as
+            the others. The client picks one address at random as its preferred member, or an "ipc:" address if there is
+            one, and uses other members only while that member is unavailable. It switches back 10 to 20 s after that
+            member has recovered, or minutes later if the outage was long or repeated. "dns+tcp://HOST:PORT" uses all
+            addresses of HOST, and resolves the name again whenever the client needs another member. A string such as
             "etcd://10.0.0.5:2379,10.0.0.6:2379" connects to an etcd cluster, and
             "postgresql://USER:PASSWORD@HOST/DATABASE" stores the group in PostgreSQL.
         group: the group's name.
@@ -112,7 +112,7 @@ class Client(Coordinator):
             otherwise lag slightly behind uncached reads.
         keys: this process's CURVE key and the members' public keys, if the group uses them. See `coord.Keys`.
         home: which member to attach to. "leader" selects the leader, which saves one network hop per write. "any"
-            selects a member on this host if `addresses` lists one, and otherwise any member, to spread the load.
+            selects an "ipc:" address if `addresses` lists one, and otherwise any member, to spread the load.
         registry: a prometheus_client registry, such as `prometheus_client.REGISTRY`, for the metrics of this client's
             writes, locks, jobs and elections. The `node` label is set to `name`. None disables metrics.
         metrics: the port, or "address:port", on which to serve metrics and health checks. See `coord.metrics.http`.

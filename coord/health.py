@@ -85,12 +85,7 @@ class Health(ABC):
         return self._check_on_loop(self._why_not_leader)
 
     def _elected(self, election: str) -> str:
-        """Check that a process of this host leads `election`.
-
-        If the host's member has lost its Raft leader, lags or is a spare, the check asks the other members, as the
-        host's workers do. The first checks can fail while that connection is being opened over a slow link. A client is
-        recognized as part of this host about a second after it first campaigns.
-        """
+        """Check that a process of this host leads `election`."""
         try:
             loop = self._fully_started()
             return why_not_elected(self._caller, loop, self._host(), election, PROBE_SECONDS, self._other_members(loop))

@@ -357,12 +357,13 @@ class Coordinator:
         subtracts a safety margin of 2% of the TTL, plus up to 0.25 s.
 
         An expired TTL is final, even if the group was unavailable. `hold.lost` is set with the reason "ttl", and the
-        lock-delay then applies. In an election, `on_jeopardy` is not called beforehand.
+        lock-delay then applies. An election's candidate campaigns again, and its `on_jeopardy` is not called
+        beforehand.
 
         A coordinator caches at most 128 locks. A cached lock that is not reused costs an extra log entry, in the
-        background. A hold is released normally if you read its `sequencer`, renew it, downgrade it, or require it in a
-        transaction. Metrics count a cached lock as held only while it is in use. `Lock.locked` and `Lock.describe`
-        report another process's cached lock as held if their recall fails.
+        background. A cached lock is released like an ordinary lock if you read its hold's `sequencer`, renew or
+        downgrade the hold, or require it in a transaction. Metrics count a cached lock as held only while it is in use.
+        `Lock.locked` and `Lock.describe` report another process's cached lock as held if their recall fails.
 
         Raises ConfigurationError for an invalid name, label or number.
         """

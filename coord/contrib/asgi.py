@@ -58,8 +58,8 @@ class Middleware:
     `here`. Without lifespan events, the work starts with the first request at the latest. If the group is unavailable,
     the worker logs a warning and keeps retrying. Tests start no work, except inside `coord.testing.in_memory`.
 
-    Daphne sends no lifespan events. It starts the work at its own startup if you wrap the application, and at the first
-    request if you call `app.add_middleware(...)`.
+    Daphne sends no lifespan events. If you wrap the application, the work starts when Daphne does. If you call
+    `app.add_middleware(...)`, the work starts with the first request.
     """
 
     def __init__(self, app: Application, here: Handle) -> None:

@@ -68,8 +68,8 @@ class Election:
     returns a coroutine or generator fails.
 
     If an `on_elected` hook returns, the term continues. A hook that ends because of a loss or a transfer runs again in
-    the next term. Its exception still counts as a failure, except for `sys.exit()`. After a loss, a RetryableError,
-    OutcomeUnknown or OwnershipError is a failure only in `on_revoked`.
+    the next term. An exception from such a hook still counts as a failure, except for `sys.exit()`. After a loss, a
+    RetryableError, OutcomeUnknown or OwnershipError is a failure only in `on_revoked`.
 
     If the lock is lost, the term ends immediately, even if the leader's work is still running. If that work has not
     stopped `stop_timeout` seconds later, the `on_stuck` action is taken. After resigning, the candidate keeps the lock

@@ -179,8 +179,9 @@ class Job(Protocol[JobResult, JobParameters]):
         The pause survives restarts. If the job's name is a function, pass the `name` to pause. Waits for the group, and
         raises the errors of `ConfigMap.put`.
 
-        The duration is measured by the group's clock, so an outage extends it, unless you paused the job on the machine
-        of a single-member group.
+        The duration is measured like the `ttl` of `ConfigMap.put`. An outage of a group of members therefore extends
+        it, unless you paused the job on the machine of a single-member group. On PostgreSQL and etcd, the time also
+        runs while no process is running.
         """
         ...
 

@@ -38,11 +38,12 @@ _PROBLEM_SECONDS = 10.0
 _DESCRIPTION = """\
 Print the group's problems, such as failing jobs and dead members, and then its status.
 
-On a terminal, a group of one member shows its elections, jobs and workers. It shows up to ten workers and ten jobs,
-with failing jobs first. `coord session ls` and `coord job ls` list them all. Otherwise, or with --raft, the command
-shows how many more failures the group tolerates, and one line per member and per election. HEALTH is healthy, behind,
-disk, down, wrong-key, wrong-data or unknown. Until a process has joined a group, the command prints what it is
-waiting for.
+On a terminal, a group of one member shows its elections, and up to ten workers and ten jobs, with failing jobs first.
+`coord session ls` and `coord job ls` list them all.
+
+With --raft, in a pipe or a file, and for a group of several members, the command shows how many more failures the group
+tolerates, and one line per member and per election. HEALTH is healthy, behind, disk, down, wrong-key, wrong-data or
+unknown. Until a process has joined a group, the command prints what that process is waiting for.
 
 A member knows only its own term, applied index and state hash, so select several members to compare them. Only the
 Raft leader knows the match index and lag.

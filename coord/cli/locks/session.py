@@ -18,7 +18,7 @@ The group stops renewing the session. Its locks can be granted again after the s
 plus the lock-delay, so an owner that is still alive learns of the loss first. Everything that the session holds is
 released. The owner then opens a new session.
 
-With a key list, the client needs admin, read access to all keys, and write=coord/ending/. Without
+A client with restricted permissions needs admin, read access to all keys, and write=coord/ending/. Without
 write=coord/once-rests/, the command prints a warning, and a frozen worker may resume its run."""
 
 
@@ -29,8 +29,8 @@ def add_parser(subparsers: Subparsers) -> None:
     parser = commands.add_parser(
         "ls",
         help="list the sessions",
-        description="List the open member and client sessions that this node knows about. With a key list, the client "
-        "needs read access to all keys.",
+        description="List the open member and client sessions that this node knows about. A client with restricted "
+        "permissions needs read access to all keys.",
     )
     add_node_arguments(parser)
     parser.set_defaults(func=ls)

@@ -123,9 +123,9 @@ def _add_restore(actions: Subparsers) -> None:
         "and a backup with unfinished two-phase commits or of a group that `coord move` has closed.",
         epilog="Each group restored from the same file needs its own --attempt number. Restores on this machine are "
         f"recorded in FILE{HISTORY_SUFFIX}. By default, a member joins the latest attempt if it has not been restored "
-        "for that attempt yet. Otherwise a new attempt starts. That file keeps fencing tokens increasing on this "
-        "machine even if the clock was set back. The command requires --attempt if it cannot write that file or lock "
-        "the backup, as with a read-only backup on NFS.",
+        f"for that attempt yet. Otherwise a new attempt starts. FILE{HISTORY_SUFFIX} also keeps fencing tokens "
+        "increasing on this machine, even if the clock was set back. The command requires --attempt if it cannot write "
+        "that file or lock the backup, as with a read-only backup on NFS.",
     )
     parser.add_argument("file", metavar="FILE")
     parser.add_argument(

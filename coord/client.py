@@ -116,6 +116,7 @@ class Client(Coordinator):
         registry: a prometheus_client registry, such as `prometheus_client.REGISTRY`, for the metrics of this client's
             writes, locks, jobs and elections. The `node` label is set to `name`. None disables metrics.
         metrics: the port, or "address:port", on which to serve metrics and health checks. See `coord.metrics.http`.
+            If the port is in use, the start fails with ConfigurationError.
         serve: whether this process runs schedules, leader hooks and shard functions, as for `coord.open`.
 
         Raises ConfigurationError for an invalid argument.

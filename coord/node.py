@@ -73,7 +73,7 @@ class Node(Coordinator):
             member may listen only on local addresses.
         registry: a prometheus_client registry. None disables metrics.
         metrics: the port, or "address:port", on which to serve metrics, health checks and the dashboard. See
-            `coord.metrics.http`.
+            `coord.metrics.http`. If the port is in use, the start fails with ConfigurationError.
         insecure: allow listening on a non-local address without keys. Anyone who can connect then has full access.
         healthcheck: a function that is called periodically on a dedicated thread. This process keeps its session and
             its locks only while the function returns a true value in time. See also `session.beat()`.

@@ -64,7 +64,9 @@ def open(
     Each process has its own session, locks and watches, and keeps them when the member moves. Call this function in
     each child after the fork, or once before the fork with on_fork="attach".
 
-    name, peers, metrics: apply to the member, in whichever process it runs.
+    name, peers, metrics: apply to the member, in whichever process it runs. If the `metrics` port is in use, a call
+        that starts the member raises ConfigurationError. With `lazy`, and in a process that takes over the member, the
+        member runs without the port until the port is free.
     process: the name that identifies this process to others. Defaults to `NAME-PID`. A forked child appends its PID.
     registry: in every process, the registry exposes the metrics of the member and of all processes that share it.
     healthcheck: as for `coord.Node`. It applies to this process's session and locks.

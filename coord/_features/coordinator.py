@@ -256,6 +256,10 @@ class Coordinator:
         QueueFull. It never retries if any part may have committed. Other errors, and the error of the last attempt,
         are raised unchanged.
 
+        Django and SQLAlchemy reconnect automatically. With a plain driver, open the connection in `fn`. The commit
+        happens after `fn` returns, so `fn` must not close its connection. Create a SQLAlchemy Session outside `fn`, and
+        close a plain connection with an `ExitStack` around the call.
+
         attempts: the maximum number of calls of `fn`. The delay between them is random: up to 0.1 s at first, then up
             to twice as long each time, and at most 2 s.
         timeout: as for `transaction`, for each attempt.

@@ -70,8 +70,6 @@ def record_raised(caller: Caller, loop: Loop, work: Work, leadership: Leadership
 
     The caller may handle the exception, so a write that fails is not logged, and only an interrupt is raised.
     A request to exit with status 0 is not a failure here, unlike in a hook, where it ends nothing and is retried.
-    That includes the `Exit` of Click and Typer. This function is not called for `sys.exit()`, a cancellation, an
-    exception from a signal handler, or an exception that follows a loss or a transfer.
     """
     if is_clean_exit(error):
         return

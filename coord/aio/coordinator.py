@@ -171,6 +171,11 @@ class Coordinator:
 
         A call from an async hook, or from a task that the hook has started, does not wait for that hook. That includes
         a task from a `signal.signal` handler that has interrupted the hook, so let the event loop handle signals.
+
+        A lock's block in an async generator stays open while the generator is suspended, and keeps its lock until the
+        generator is closed. The stop can wait for such a block until the end of `timeout`, so close the generator with
+        `contextlib.aclosing`. That is necessary if the generator enters `Election.lead`, or enters a lock through
+        another context manager, because the stop may otherwise cancel the task that calls `stop`.
         """
         started, timeout = clock(), in_seconds(timeout)
         closing.exempt_enclosing(self._caller)

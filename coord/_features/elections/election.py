@@ -181,7 +181,13 @@ class Election:
         the member. In all cases the candidate has resigned.
         Raises TypeError if `fn` is a coroutine or generator function, or returns an awaitable or a generator.
 
-        An exception from `fn` is also recorded for `coord status` and the dashboard. It is a problem if it repeats.
+        An exception from `fn` is also recorded as the election's last failure, for `coord status` and the dashboard.
+        coord does not log it, count it in `coord_hook_errors_total` or delay the next campaign. It becomes a problem
+        only if it follows another failure within 10 minutes. That problem clears after twice the longest recent
+        interval between two failures, but after at least 15 s and at most 10 minutes.
+
+        A deliberate exit is not recorded, such as `sys.exit()`, a cancellation, an exception from a signal handler, or
+        the `Exit` of Click or Typer with status 0. Neither is an exception that follows a loss or a transfer.
         """
         check_sync(fn, "Election.run")
         await_start = start_waiter(self)

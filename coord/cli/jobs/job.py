@@ -61,15 +61,17 @@ def add_parser(subparsers: Subparsers) -> None:
         "ls",
         _ls,
         "list each job's state, last result and next due time",
-        "With -o json, a schedule set also has `set`, with the counts `items`, `failing`, `overdue`, `running`, "
-        "`waiting` and `paused`.",
+        "The table covers each job's last 1,000 records. With -o json, a schedule set also has `set`, with the counts "
+        "`items`, `failing`, `overdue`, `running`, `waiting` and `paused`.",
     )
     add(
         "show",
         _show,
         "show a job's workers and recent attempts, with their tracebacks",
-        "With -o json, a schedule set also has `set`, as in `coord job ls`, and `items`, each with `item`, `state`, "
-        "`due`, `failures`, `running_on` and `error`.",
+        "The text output, like the dashboard, covers the job's last 1,000 records. The name of the user who paused, "
+        "resumed, triggered or cancelled the job comes from the client, and is not authenticated. With -o json, the "
+        "output has all attempts. A schedule set then also has `set`, as in `coord job ls`, and `items`, each with "
+        "`item`, `state`, `due`, `failures`, `running_on` and `error`.",
     )
     parser = add("pause", _pause, "prevent new runs", "A run in progress continues. The pause survives deployments.")
     parser.add_argument(
@@ -83,7 +85,12 @@ def add_parser(subparsers: Subparsers) -> None:
         "A schedule then runs for its latest missed due time, unless grace has passed.",
     )
     parser = add(
-        "run", _run, "have a live worker run a schedule now", "Waits for the result, and works even on a paused job."
+        "run",
+        _run,
+        "have a live worker run a schedule now",
+        "Waits for the result, and works even on a paused job. Exits with 1 if the run fails, if no live worker "
+        "declares the schedule, or if the run cannot start within 15 s. A backfill or repeat that fails is recorded as "
+        "failed, but is not retried.",
     )
     parser.add_argument(
         "--due",
@@ -99,8 +106,9 @@ def add_parser(subparsers: Subparsers) -> None:
         "cancel",
         _cancel,
         "end the run in progress",
-        "The run counts as failed. Unless the job is paused, its schedule or a later call retries it. With -o json, "
-        "`key` is null if the run had no record.",
+        "The run counts as failed. Unless the job is paused, its schedule or a later call retries it. The command "
+        "revokes the run's hold like `coord lock release --keep-session`, even if the run has no record yet or its "
+        "record has expired. With -o json, `key` is null if the run had no record.",
     )
     parser.add_argument("--run", metavar="KEY", help="the key of the run, if the job runs several in parallel")
     add(
@@ -108,7 +116,8 @@ def add_parser(subparsers: Subparsers) -> None:
         _remove,
         "delete the schedule, records and pause of a job that is no longer in the code",
         "Without --item, this deletes all items of a schedule set that no worker serves. It deletes the keys one by "
-        "one, so repeat the command if it is interrupted.",
+        "one, so repeat the command if it is interrupted. It stops with an error if a run starts during the removal. "
+        "If a removed `once` job is still called, the job runs again for the current period.",
     )
 
 

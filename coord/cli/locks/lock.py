@@ -44,6 +44,17 @@ The column COMMAND, and the JSON fields command and pid, appear only if a holder
 If the member holds the lock for the command, the process id is known only on Linux, and run-if-leader is not
 identified. Neither is a run-if-leader whose owner's name has more than about 40 characters."""
 
+_KEEP_SESSION_HELP = """\
+With --keep-session, the session survives, and the holder loses only this lock, with the reason "revoked". The time at
+which the lock is granted again depends on the holder:
+
+- If the holder's background thread responds, the lock passes on as soon as that thread has marked the hold as lost.
+- If such a holder has called check(min_remaining=...) or remaining(), the lock passes on when that time has passed or
+  the holder has released the lock. held() is false meanwhile.
+- If the holder is a coord command, the lock passes on after the session TTL and the lock-delay.
+- If the holder is partitioned or paused, the lock passes on when the holder responds, or after its session has expired
+  and the lock-delay has passed."""
+
 
 def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser("lock", help="list locks, run a command under a lock, or release a lock")
@@ -94,7 +105,7 @@ def add_parser(subparsers: Subparsers) -> None:
         "release",
         help="force the release of a lock held by a hung program",
         description="End the sessions of the lock's holders.",
-        epilog=SESSION_END_HELP,
+        epilog=f"{SESSION_END_HELP}\n\n{_KEEP_SESSION_HELP}",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("name", metavar="NAME")

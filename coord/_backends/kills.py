@@ -63,10 +63,11 @@ class KillCounter:
 
     def _has_work(self) -> bool:
         caller = self._caller
+        serving = caller.serving
         candidates = chain.from_iterable(ELECTIONS.get(caller).copy().values())
         # `coord.open` serves without being asked, even in a script that ends with `exec` or `os._exit`.
-        was_asked = caller.serving.explicit or caller.serving.evidence >= Evidence.REQUESTS
-        serves = was_asked and caller.declares_work and caller.serving.active
+        was_asked = serving.explicit or serving.wanted or serving.evidence >= Evidence.REQUESTS
+        serves = was_asked and caller.declares_work and serving.active
         return serves or any(each.is_main_loop for each in candidates)
 
     def _release(self) -> None:

@@ -77,8 +77,16 @@ def test_the_third_kill_is_reported_and_workers_that_die_together_count_once(hos
     assert "has restarted" not in start(host).errors, "a running worker is not a further kill"
 
 
-def test_a_daemon_in_election_run_counts(host):
-    code = "import coord; coord.from_env().election('daemon').run(lambda leadership: (print(flush=True), input()))"
+@pytest.mark.parametrize(
+    "start_of_work",
+    [
+        "coord.from_env().election('daemon').run(work)",
+        "here = coord.open(data_dir=os.environ['COORD_DATA_DIR'], serve=True); here.on_leader(work); here.wait()",
+    ],
+    ids=["Election.run", "open with serve"],
+)
+def test_other_kinds_of_daemon_count(host, start_of_work):
+    code = f"import os, coord; work = lambda leadership: (print(flush=True), input()); {start_of_work}"
     first = host.start("-c", code)
     first.read()
     first.kill()

@@ -43,9 +43,11 @@ class StartError:
     #: The Unix time of the failure.
     at: float
     error: str
+    #: The member's settings lead to other members. Records of 0.9.0 do not have this field.
+    has_peers: bool = False
 
 
-def record_start_error(directory: str, group: str, name: str, error: BaseException) -> None:
+def record_start_error(directory: str, group: str, name: str, error: BaseException, *, has_peers: bool = False) -> None:
     """Store `error` if it explains why member `name` is not running in `directory`. Ignores disk errors.
 
     Call this after the failed start has released the directory.
@@ -66,7 +68,8 @@ def record_start_error(directory: str, group: str, name: str, error: BaseExcepti
         path = f"{directory}/{START_ERROR_FILE}"
         with open_stream(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | NO_FOLLOW, "wb", buffering=0) as file:
             keep_owner(path, file.fileno())
-            file.write(json.dumps({"at": now, "error": text, "state": state}).encode() + b"\n")
+            record = {"at": now, "error": text, "state": state, "has_peers": has_peers}
+            file.write(json.dumps(record).encode() + b"\n")
 
 
 def clear_start_error(directory: str) -> None:
@@ -113,5 +116,5 @@ def _read(directory: str, state: str) -> StartError | None:
         # If two processes wrote at the same time, the end of the longer record may follow the first line.
         record = json.loads(data.partition(b"\n")[0])
         if record["state"] == state and 0 <= record["at"] < _TIME_MAX:
-            return StartError(record["at"], str(record["error"]))
+            return StartError(record["at"], str(record["error"]), record.get("has_peers") is True)
     return None

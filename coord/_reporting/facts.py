@@ -32,6 +32,8 @@ class Facts:
     backend: BackendName = "members"
     #: Why this process cannot reach its member or its database, or "". Any other facts are then old.
     unreachable: str = ""
+    #: Whether the workers can use other members instead of the unreachable one.
+    has_other_members: bool = False
     #: Why the facts may be out of date, or "".
     stale: str = ""
     members: GroupFacts | OldMember | None = None

@@ -109,7 +109,8 @@ def _of_group(facts: Facts) -> Iterator[Problem]:
     if facts.unreachable:
         server = "member" if facts.backend == "members" else "database"
         remedy = f"Check that the {server} is running and reachable from this host, and check its log."
-        yield Problem("unreachable", group, facts.unreachable, remedy, CRITICAL, PROCESS)
+        severity = WARNING if facts.has_other_members else CRITICAL
+        yield Problem("unreachable", group, facts.unreachable, remedy, severity, PROCESS)
     else:
         if isinstance(facts.members, OldMember):
             yield from _of_old_member(group, facts.members)

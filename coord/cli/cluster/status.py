@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, suppress
 from functools import partial
 from itertools import zip_longest
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from coord._backends.control.client import ControlClient
 from coord._backends.control.errors import OK, USAGE, CommandError
@@ -28,6 +28,9 @@ from coord.cli.flags import REMOTE, add_endpoints, add_node_arguments, seconds
 from coord.cli.output import RED, Canvas, complain, print_json, printable, style, zoned_time
 from coord.cli.subparsers import Subparsers
 from coord.transports.poller import wait_readable
+
+if TYPE_CHECKING:
+    from coord._backends.start_error import StartError
 
 #: A node that does not answer within this many seconds is overloaded.
 _REPLY_SECONDS = 15.0
@@ -61,8 +64,8 @@ since the last write), `grants_delayed_s`, `needs_epoch` (the database was resta
 write) and `sessions`. Each session has `owner`, `session`, `ttl` and `silent_s`.
 
 After a failed start, each object also has the list `start_errors`, with the fields `data_dir`, `at` and `error`. Each
-failed start is also an `unreachable` problem, whose `name` is the data directory. If no member responds, the object
-has only `start_errors`, `problems`, `problem_count` and `unchecked`.
+failed start is also an `unreachable` problem, whose `name` is the data directory. It is critical unless the group has
+other members. If no member responds, the object has only `start_errors`, `problems`, `problem_count` and `unchecked`.
 
 exit codes: 0 all queried members responded, 1 a member was unreachable, 3 the endpoints are
 unavailable, 5 a member timed out"""
@@ -74,11 +77,12 @@ Round = list[Reply | CommandError]
 class _StartFailed(CommandError):
     """No member is running in a data directory, because its last start failed."""
 
-    def __init__(self, path: str, at: float, error: str) -> None:
-        super().__init__(f"no node is listening in {path}. Its member failed to start at {zoned_time(at)}: {error}")
-        self.as_json = {"data_dir": path, "at": at, "error": error}
+    def __init__(self, path: str, failure: StartError) -> None:
+        text = f"member failed to start at {zoned_time(failure.at)}: {failure.error}"
+        super().__init__(f"no node is listening in {path}. Its {text}")
+        self.as_json = {"data_dir": path, "at": failure.at, "error": failure.error}
         # The directory stands for the group, whose name is unknown if the identity file is damaged.
-        self.facts = Facts(group=path, unreachable=f"The member failed to start at {zoned_time(at)}: {error}")
+        self.facts = Facts(group=path, unreachable=f"The {text}", has_other_members=failure.has_peers)
 
 
 class _Source(NamedTuple):
@@ -210,7 +214,7 @@ class _Poller:
             from coord._backends.start_error import read_start_error  # loads the storage modules
 
             if failure := read_start_error(self.data_dir):
-                self.result = _StartFailed(self.data_dir, failure.at, failure.error)
+                self.result = _StartFailed(self.data_dir, failure)
 
     def close(self) -> None:
         """Abandon the request that is in flight, if any."""

@@ -132,6 +132,14 @@ def test_a_failed_start_is_a_problem_in_the_json(path, flags):
     assert "the cause" in problem["text"] and record["unchecked"]
 
 
+@pytest.mark.parametrize(("names", "severity"), [(["node"], "critical"), (["node", "b", "c"], "warning")])
+def test_a_failed_start_is_only_critical_without_other_members(path, workdir, names, severity):
+    peers = {name: f"ipc://{workdir}/{name}.sock" for name in names}
+    fail_to_start(path, OSError("the cause"), name="node", bind=peers["node"], peers=peers)
+    [problem] = json.loads(run("status", "-d", str(path), "-o", "json").stdout)["problems"]
+    assert problem["severity"] == severity
+
+
 def test_a_failed_start_is_a_problem_in_the_reply_of_another_member(path, workdir):
     fail_to_start(path, OSError("the cause"))
     with node(workdir / "other"):

@@ -593,7 +593,9 @@ def test_inline_and_wrapped_commands_parse(capsys: pytest.CaptureFixture[str]) -
     for command, page in commands.items():
         try:
             parser.parse_args(shlex.split(command))
-        except SystemExit:
+        except SystemExit as exited:
+            if exited.code == 0:  # the command has printed its help
+                continue
             error = capsys.readouterr().err.splitlines()[-1]
             if not error.endswith(f"{command.split()[-1]}: expected one argument"):  # a sentence may omit the value
                 rejected.append(f"{page}: coord {command}: {error}")

@@ -64,7 +64,7 @@ class Atlas:
 
     def _could_decide(self, membership: Membership, without: str) -> bool:
         def able(name: str, record: MemberRecord) -> bool:
-            place = self.place_of(name, record)
+            place = self.place_of(name, record, about_to_harm=without)
             return place != without and self.is_able(place)
 
         if not self.reserve:
@@ -85,7 +85,7 @@ class Atlas:
         harmed = place is not None and self._harm.get(place) and not (sim.calm and sim.live_process(place) is not None)
         return place is not None and not harmed and place not in sim.stay_dead and sim.options[place].priority >= 0
 
-    def place_of(self, name: str, record: MemberRecord) -> str | None:
+    def place_of(self, name: str, record: MemberRecord, about_to_harm: str) -> str | None:
         """Return the place of the disk that `record` refers to, or None if that disk is lost."""
         sim = self._sim
         if record.incarnation:
@@ -93,7 +93,8 @@ class Atlas:
         # The first process to answer under a new member's name is taken for that member. It may be a removed member of
         # that name that does not know of its removal. During recovery, a process that is down stays down.
         for each, member in sim.members.items():
-            if member == name and self._harm.get(each) and not (sim.calm and sim.live_process(each) is None):
+            harmed = self._harm.get(each) or (each == about_to_harm and not sim.calm)
+            if member == name and harmed and not (sim.calm and sim.live_process(each) is None):
                 return each
         place = sim.operator.planned_place(name)
         # Another member may have seen the previous disk.

@@ -91,6 +91,7 @@ _REGRESSION_SEEDS = {
     "a member says that its log is damaged though the rest does not fit its snapshot": 7112723,
     "two of three elect a leader though the one without a log has the newer term": 7138019,
     "a new leader reaches a member's successor, though it has listened to the predecessor": 7201299,
+    "a disk is not damaged while the second of two pending additions could make it a needed voter": 985665508,
 }
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import random
 import resource
 import socket
@@ -331,13 +332,15 @@ def test_a_client_that_does_not_read_makes_no_member_grow_or_stall(
     service = service_of(three, member)
     before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
     number = 0
-    for _ in range(20):
+    # A fast machine sends all requests before the rate limit has admitted enough of them to fill the queues.
+    while number < 4000 or not service.shed["unsent"]:
+        assert number < 40_000, "everything was queued"
         deaf(*(QueryRequest(number + each, "range", ("k", "", 0, True)) for each in range(200)))
         number += 200
         assert honest.query(member, "status").status == "ok"
         assert node.config.put("x", number) > 0, "the member stalls"
+        until(lambda: service.rate_limiter.due() == math.inf, "the rate limit to admit the requests")
     grown = (resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before) * KIB
-    assert service.shed["unsent"] > 0, "everything was queued"
     # 4000 answers of 120 KiB would be half a gigabyte.
     assert grown < 300 * MIB, f"{grown >> 20} MiB for a client that reads nothing"
     until(

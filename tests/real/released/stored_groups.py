@@ -87,9 +87,9 @@ class StoredGroup:
             member.ask("'started'")
         return members
 
-    def open(self):
+    def open(self, **arguments):
         """Start the only member of a group on one machine."""
-        member = self._spawn("open", data_dir="a", timeout=MAX_WAIT)
+        member = self._spawn("open", data_dir="a", timeout=MAX_WAIT, **arguments)
         member.ask("'started'")
         return member
 
@@ -112,9 +112,9 @@ class StoredGroup:
             pytest.skip(reason)
         return self._harness.enter_context(closing(Namespaces("a"))).prefix("a")
 
-    def _spawn(self, entry_point, prefix=(), **arguments):
+    def _spawn(self, entry_point, prefix=(), forked=True, **arguments):
         command = Path(__file__).with_name("member.py"), entry_point, json.dumps(arguments)
-        return Evaluator(self._host.start(*command, prefix=prefix, forked=not prefix))
+        return Evaluator(self._host.start(*command, prefix=prefix, forked=forked and not prefix))
 
 
 def assert_same(found, wanted):

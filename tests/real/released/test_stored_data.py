@@ -305,6 +305,20 @@ def test_group_9(group):
     assert covers(lock["holders"], expected["holders"])
 
 
+@needs_clock("2027-01-05", "2036-06-01")
+def test_group_10(group):
+    expected = group.unpack(10)
+    [abandoned] = group.directory.glob("a/serving-*")
+    member = group.open(name="a", serve=True, forked=False)  # a forked child counts no kills
+    assert_same(member.ask(f"{{key: node.config[key] for key in {list(expected['keys'])}}}"), expected["keys"])
+    problems = {problem["name"]: problem["text"] for problem in group.command("status")["problems"]}
+    assert "still holds lock 'feed'" in problems["import"]
+    assert covers(group.command("job", "show", "invoices")["attempts"], expected["attempts"])
+    assert member.ask("job('invoices', 'größer', attempts=1)") == "ran", "the skipped run has used the only attempt"
+    member.ask("yearly('work')")
+    until(lambda: not abandoned.exists(), "the removal of the killed process's file")
+
+
 @pytest.mark.slow
 def test_export_7(group):
     member = group.open()

@@ -67,7 +67,12 @@ def test_a_client_has_the_same_interface() -> None:
     async def main() -> None:
         async with (
             coord.aio.Node(
-                "a", bind="tcp://127.0.0.1:0", peers={"a": "tcp://127.0.0.1:1"}, options=STEADY, registry=None
+                "a",
+                bind="tcp://127.0.0.1:0",
+                peers={"a": "tcp://127.0.0.1:1"},
+                data_dir=None,
+                options=STEADY,
+                registry=None,
             ) as node,
         ):
             loop = node.sync._caller.loop

@@ -32,7 +32,7 @@ def rest_arrives(monkeypatch):
 @asynccontextmanager
 async def loading_watch(**arguments):
     address = f"tcp://127.0.0.1:{free_port()}"
-    async with coord.aio.Node("a", bind=address, peers={"a": address}, registry=None) as node:
+    async with coord.aio.Node("a", bind=address, peers={"a": address}, data_dir=None, registry=None) as node:
         for number in range(KEYS):
             await node.config.put(f"key/{number}", bytes(60_000))
         async with coord.aio.connect(address, registry=None) as client:

@@ -113,7 +113,13 @@ def test_parsing_makes_no_dns_query(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(socket, "getnameinfo", fail)
     assert read("dns+tcp://app.internal:7400?members=3") == WANTED
     assert find("app-{0..2}.app:7400") == PODS
-    coord.Node("app-0", bind="ipc:///tmp/never-bound", peers="dns+tcp://app.internal:7400?members=3", registry=None)
+    coord.Node(
+        "app-0",
+        bind="ipc:///tmp/never-bound",
+        peers="dns+tcp://app.internal:7400?members=3",
+        data_dir=None,
+        registry=None,
+    )
 
 
 def test_each_host_of_a_dns_name_becomes_a_member() -> None:
@@ -207,17 +213,21 @@ def test_host_names_come_from_reverse_records(monkeypatch: pytest.MonkeyPatch) -
 
 
 def test_a_node_accepts_peers_as_a_string() -> None:
-    node = coord.Node("a", bind="ipc:///tmp/never-bound", peers="a=ipc:///tmp/never-bound", registry=None)
+    node = coord.Node(
+        "a", bind="ipc:///tmp/never-bound", peers="a=ipc:///tmp/never-bound", data_dir=None, registry=None
+    )
     assert node._backend._addresses == {"a": "ipc:///tmp/never-bound"}
-    pods = coord.Node("app-1", bind="ipc:///tmp/never-bound", peers="app-{0..2}.app:7400", registry=None)
+    pods = coord.Node("app-1", bind="ipc:///tmp/never-bound", peers="app-{0..2}.app:7400", data_dir=None, registry=None)
     assert pods._backend._addresses == PODS
     found = read("app-{0..2}.app:7400")
     assert isinstance(found, Peers)
-    assert coord.Node("app-1", bind="ipc:///tmp/x", peers=found, registry=None)._backend._addresses == PODS
+    assert (
+        coord.Node("app-1", bind="ipc:///tmp/x", peers=found, data_dir=None, registry=None)._backend._addresses == PODS
+    )
     with pytest.raises(ConfigurationError, match="does not name this member, 'b'"):
-        coord.Node("b", bind="ipc:///tmp/x", peers="app-{0..2}.app:7400", registry=None)
+        coord.Node("b", bind="ipc:///tmp/x", peers="app-{0..2}.app:7400", data_dir=None, registry=None)
     with pytest.raises(ConfigurationError, match=r"^peers: 'x' is not NAME=ADDRESS"):
-        coord.Node("b", bind="ipc:///tmp/x", peers="x", registry=None)
+        coord.Node("b", bind="ipc:///tmp/x", peers="x", data_dir=None, registry=None)
 
 
 def resolved_to(addresses: dict[str, str]) -> Callable[[DnsName, float], Peers]:
@@ -229,7 +239,9 @@ def resolved_to(addresses: dict[str, str]) -> Callable[[DnsName, float], Peers]:
 
 
 def test_a_node_resolves_when_it_starts(monkeypatch: pytest.MonkeyPatch) -> None:
-    node = coord.Node("app-0", bind="tcp://127.0.0.1:0", peers="dns+tcp://app.internal:7400?members=3", registry=None)
+    node = coord.Node(
+        "app-0", bind="tcp://127.0.0.1:0", peers="dns+tcp://app.internal:7400?members=3", data_dir=None, registry=None
+    )
     monkeypatch.setattr(peer_list, "resolve", resolved_to({"b": "tcp://127.0.0.1:1"}))
     with pytest.raises(ConfigurationError, match="does not name this member, 'app-0'"):
         node.start()

@@ -361,7 +361,7 @@ def test_an_unencodable_value_is_a_usage_error(server: ControlServer) -> None:
 
 def test_no_quorum_is_distinguished_from_a_timeout(workdir: Path) -> None:
     peers = {name: f"ipc://{workdir}/{name}" for name in "abc"}
-    with coord.Node("a", bind=peers["a"], peers=peers, registry=None) as alone:
+    with coord.Node("a", bind=peers["a"], peers=peers, data_dir=None, registry=None) as alone:
         server = ControlServer(alone, Listener(control_address(None, str(workdir))))
         with (
             ControlClient(server.address) as client,

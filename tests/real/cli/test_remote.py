@@ -21,7 +21,7 @@ def address() -> str:
 
 @pytest.fixture
 def node(address: str) -> Iterator[coord.Node]:
-    with coord.Node("a", bind=address, peers={"a": address}, group="orders", registry=None) as node:
+    with coord.Node("a", bind=address, peers={"a": address}, data_dir=None, group="orders", registry=None) as node:
         yield node
 
 
@@ -47,7 +47,9 @@ def test_conflicting_flags_and_unreachable_endpoints_are_errors(
 def test_with_keys(address: str, workdir: Path) -> None:
     key = str(workdir / "key")
     output("keygen", key)
-    with coord.Node("a", bind=address, peers={"a": address}, keys=coord.Keys.load(key), registry=None) as node:
+    with coord.Node(
+        "a", bind=address, peers={"a": address}, data_dir=None, keys=coord.Keys.load(key), registry=None
+    ) as node:
         node.config["k"] = "secret"
         assert output("get", "k", "--endpoints", address, "--key", key) == "secret\n"
         assert "only one end of the connection has keys" in error_line(1, "get", "k", "--endpoints", address)

@@ -25,7 +25,7 @@ def alone(directory: str) -> Iterator[coord.Client]:
     """A client of an in-memory group of one."""
     address = f"ipc://{directory}/a"
     with (
-        coord.Node("a", bind=address, peers={"a": address}, options=STEADY, registry=None),
+        coord.Node("a", bind=address, peers={"a": address}, data_dir=None, options=STEADY, registry=None),
         coord.Client(address, name="node", options=STEADY) as client,
     ):
         yield client

@@ -19,7 +19,7 @@ OPTIONS = coord.Options(default_timeout=MAX_WAIT, session_ttl=5 * MAX_WAIT)
 @pytest.fixture
 def node(directory):
     address = f"ipc://{directory}/a"
-    with coord.Node("a", bind=address, peers={"a": address}, options=OPTIONS, registry=None) as made:
+    with coord.Node("a", bind=address, peers={"a": address}, data_dir=None, options=OPTIONS, registry=None) as made:
         made.config["db/k"] = 1
         yield made
 

@@ -27,7 +27,7 @@ def connect():
         made.append(client := coord.connect(address, options=OPTIONS, timeout=MAX_WAIT))
         return client
 
-    with coord.Node("a", bind=address, peers={"a": address}, registry=None):
+    with coord.Node("a", bind=address, peers={"a": address}, data_dir=None, registry=None):
         yield one
         for client in made:
             client.stop()

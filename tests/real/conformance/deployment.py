@@ -117,7 +117,9 @@ class SingleMember(Deployment):
 
     def begin_test(self):
         self.address = f"ipc://{self.directory}/c"
-        self.node = coord.Node("c", bind=self.address, peers={"c": self.address}, options=OPTIONS, registry=None)
+        self.node = coord.Node(
+            "c", bind=self.address, peers={"c": self.address}, data_dir=None, options=OPTIONS, registry=None
+        )
         return self.node.start(MAX_WAIT)
 
     def connect(self, name, options=OPTIONS):

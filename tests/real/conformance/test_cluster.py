@@ -76,7 +76,9 @@ def test_a_member_is_added_given_the_leadership_and_removed(create):
         peers = {"c": first.address, "d": f"{first.address}-d"}
         here.config["k"] = 1
         here.cluster.add("d", peers["d"], learner=True)
-        with coord.Node("d", bind=peers["d"], peers=peers, join=True, options=OPTIONS, registry=None) as added:
+        with coord.Node(
+            "d", bind=peers["d"], peers=peers, data_dir=None, join=True, options=OPTIONS, registry=None
+        ) as added:
             assert added.config.get("k", linearizable=True) == 1
             here.cluster.promote("d")
             until(lambda: all(member.voter for member in here.cluster.members()), "the vote of d")

@@ -244,7 +244,7 @@ def test_members(create, tmp_path):
 @covers(name="Node Client connect open", group="Node Client connect open", cache="Client connect open", process="open")
 def test_constructors(tmp_path):
     address, names = f"ipc://{tmp_path}/m", {"name": Odd("m"), "group": member("g")}
-    with coord.Node(**names, bind=address, peers={Odd("m"): Odd(address)}, registry=None) as node:
+    with coord.Node(**names, bind=address, peers={Odd("m"): Odd(address)}, data_dir=None, registry=None) as node:
         assert (f"{node.name}", f"{node.group}") == ("m", "g")
         with coord.connect(Odd(address), name=Odd("c"), group=Odd("g"), cache=[Odd("a/")]) as client:
             client.config["a/k"] = 1

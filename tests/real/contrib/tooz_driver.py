@@ -28,7 +28,7 @@ def group() -> Iterator[Start]:
         started.append(made)
         return made
 
-    with coord.Node("a", bind=address, peers={"a": address}, group="jobs", registry=None):
+    with coord.Node("a", bind=address, peers={"a": address}, data_dir=None, group="jobs", registry=None):
         yield start
         # In parallel, because tooz takes a second to stop each coordinator.
         with ThreadPoolExecutor(len(started)) as pool:

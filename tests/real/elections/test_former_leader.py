@@ -62,7 +62,9 @@ def remote(request):
         link = stack.enter_context(closing(Link(urlsplit(address).port)))
         proxied = address.replace(f":{link.target}", f":{link.port}")
         if request.param == "client":  # a client would bypass the link if the member advertised its own address
-            stack.enter_context(coord.Node("a", bind=address, peers={"a": proxied}, options=OPTIONS, registry=None))
+            stack.enter_context(
+                coord.Node("a", bind=address, peers={"a": proxied}, data_dir=None, options=OPTIONS, registry=None)
+            )
         here = stack.enter_context(coord.connect(proxied, options=OPTIONS, timeout=MAX_WAIT))
         stack.callback(link.is_up.set)
         yield here, link.is_up

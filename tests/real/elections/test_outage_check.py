@@ -43,7 +43,7 @@ def test_a_client_compares_the_lapse_with_the_raft_leaders_election(group):
 def test_a_client_cannot_rule_out_a_pause_of_a_sole_voter(directory):
     address = f"ipc://{directory}/a"
     with (
-        coord.Node("a", bind=address, peers={"a": address}, options=STEADY, registry=None),
+        coord.Node("a", bind=address, peers={"a": address}, data_dir=None, options=STEADY, registry=None),
         coord.Client(address, options=STEADY) as client,
     ):
         assert was_outage(client, clock() + MAX_WAIT)

@@ -175,7 +175,9 @@ def test_the_annotation_allows_a_timedelta(label):
 @pytest.mark.parametrize("label", [label for label in DURATIONS if not SEPARATE.match(label)])
 def test_a_timedelta_is_accepted_unless_it_is_negative(label, tmp_path):
     async def main():
-        node = coord.Node("a", bind=f"ipc://{tmp_path}/a", peers={"a": f"ipc://{tmp_path}/a"}, registry=None)
+        node = coord.Node(
+            "a", bind=f"ipc://{tmp_path}/a", peers={"a": f"ipc://{tmp_path}/a"}, data_dir=None, registry=None
+        )
         async with coord.aio.Coordinator(node) as wrapped:
             here = wrapped if label.startswith("aio.") else node
             assert await wrapped.wait_ready(MAX_WAIT)
@@ -225,7 +227,7 @@ def test_options_store_seconds():
 
 def test_entry_points(tmp_path):
     span, address = timedelta(seconds=MAX_WAIT), f"ipc://{tmp_path}/a"
-    with coord.Node("a", bind=address, peers={"a": address}, registry=None):
+    with coord.Node("a", bind=address, peers={"a": address}, data_dir=None, registry=None):
         for module in (coord, coord.aio):
             opened = partial(module.open, data_dir=tmp_path / "data", registry=None)
             for create in (partial(module.connect, address), opened):

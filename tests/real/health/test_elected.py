@@ -92,7 +92,7 @@ def test_clients_with_different_ports_are_different_hosts():
     address = f"tcp://127.0.0.1:{free_port()}"
     ports = [free_port() for _ in range(2)]
     with (
-        coord.Node("a", bind=address, peers={"a": address}, metrics=ports[0], registry=None),
+        coord.Node("a", bind=address, peers={"a": address}, data_dir=None, metrics=ports[0], registry=None),
         coord.connect(address, metrics=ports[1]) as with_port,
         coord.connect(address) as without_port,
         with_port.election("own").lead(MAX_WAIT),

@@ -48,7 +48,7 @@ def site():
     address = f"tcp://127.0.0.1:{port}"
     with (
         coord.Node(registry=None) as local,
-        coord.Node("a", bind=address, peers={"a": address}, registry=None) as other,
+        coord.Node("a", bind=address, peers={"a": address}, data_dir=None, registry=None) as other,
         closing(Link(port)) as link,
     ):
         yield Site(local, other, link)

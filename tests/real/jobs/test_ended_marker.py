@@ -26,7 +26,9 @@ def node(tmp_path, address):
     allowed.touch(0o600)
     allowed.write_text(f"member a {generate(tmp_path / 'a')}\nclient * {generate(tmp_path / 'client')} {permissions}")
     keys = coord.Keys.load(tmp_path / "a", allowed)
-    with coord.Node("a", bind=address, peers={"a": address}, keys=keys, options=STEADY, registry=None) as node:
+    with coord.Node(
+        "a", bind=address, peers={"a": address}, data_dir=None, keys=keys, options=STEADY, registry=None
+    ) as node:
         yield node
 
 

@@ -104,6 +104,7 @@ def test_an_in_memory_learner_needs_no_disk(durable: Group, directory: str) -> N
         "d",
         bind=address(directory, "d"),
         peers={**durable.peers, "d": address(directory, "d")},
+        data_dir=None,
         options=durable.options,
         registry=None,
         join=True,

@@ -24,7 +24,7 @@ WORKER = Path(__file__).parent / "programs/forking_client.py"
 @pytest.fixture
 def address():
     address = f"tcp://127.0.0.1:{free_port()}"
-    with coord.Node("m", bind=address, peers={"m": address}, options=STEADY, registry=None):
+    with coord.Node("m", bind=address, peers={"m": address}, data_dir=None, options=STEADY, registry=None):
         yield address
 
 

@@ -94,7 +94,10 @@ def test_workers_are_counted_once_across_moves_and_restarts(shared_directory, pa
 @pytest.mark.parametrize("page", [pytest.param("new registry", marks=pytest.mark.slow), "default registry"])
 def test_each_client_is_counted_once(shared_directory, page):
     address = f"tcp://127.0.0.1:{free_port()}"
-    with coord.Node("m", bind=address, peers={"m": address}, options=STEADY, registry=None), new_host() as host:
+    with (
+        coord.Node("m", bind=address, peers={"m": address}, data_dir=None, options=STEADY, registry=None),
+        new_host() as host,
+    ):
         clients = [host.start(addresses=address, name=name, multiprocess_page=page)[0] for name in "ab"]
         check_packages(clients)
         for rounds, client in enumerate(clients, start=1):

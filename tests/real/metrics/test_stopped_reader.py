@@ -14,7 +14,10 @@ from support.waiting import MAX_WAIT
 def test_a_read_after_a_clean_stop_logs_nothing(caplog):
     caplog.set_level(logging.INFO, "coord")
     address = next(free_addresses())
-    with coord.Node("a", bind=address, peers={"a": address}, registry=None), coord.connect(address) as client:
+    with (
+        coord.Node("a", bind=address, peers={"a": address}, data_dir=None, registry=None),
+        coord.connect(address) as client,
+    ):
         caller = caller_of(client)
         reader = ClientReader(caller, caller.running_loop())
     reader._load(CoordinatorStore(caller), "report")

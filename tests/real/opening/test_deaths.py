@@ -169,7 +169,7 @@ sys.stdin.read()
 def test_the_lock_is_released_if_its_holder_disconnected_before_exiting(tmp_path: Path) -> None:
     """The client had no time to release its lock, and its session outlasts the test."""
     address = next(free_addresses())
-    with coord.Node("a", bind=address, peers={"a": address}, registry=None) as node:
+    with coord.Node("a", bind=address, peers={"a": address}, data_dir=None, registry=None) as node:
         child = subprocess.Popen([sys.executable, "-c", HOLDER, address], stdin=-1, stdout=-1)
         assert child.communicate()[0] == b"bye\n"
         assert node.lock("kept").acquire(timeout=MAX_WAIT)
@@ -188,7 +188,7 @@ sys.stdin.read()
 def test_a_short_session_releases_the_lock_of_a_remote_process() -> None:
     """No member can observe that process's exit. The waiter's delay is printed, not asserted."""
     address = next(free_addresses())
-    with coord.Node("a", bind=address, peers={"a": address}, registry=None) as node:
+    with coord.Node("a", bind=address, peers={"a": address}, data_dir=None, registry=None) as node:
         waited = []
         for _ in range(KILLS):
             child = subprocess.Popen([sys.executable, "-c", FAR, address], stdin=-1, stdout=-1)

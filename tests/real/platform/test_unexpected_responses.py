@@ -56,7 +56,7 @@ def test_the_client_connects_once_the_member_listens(answer: bytes, keys: coord.
         assert not attached.done()
         assert service.callers < 40
         service.close()
-        with coord.Node("a", bind=address, peers={"a": address}, keys=keys, registry=None) as node:
+        with coord.Node("a", bind=address, peers={"a": address}, data_dir=None, keys=keys, registry=None) as node:
             node.config["x"] = 1
             with attached.result() as client:
                 assert client.config["x"] == 1

@@ -30,7 +30,7 @@ pytestmark = pytest.mark.newest
 def address() -> Iterator[str]:
     """Run a member, and yield its address."""
     address = next(free_addresses())
-    with coord.Node("a", bind=address, peers={"a": address}, registry=None):
+    with coord.Node("a", bind=address, peers={"a": address}, data_dir=None, registry=None):
         yield address
 
 

@@ -12,7 +12,8 @@ PROGRAM = """
 import os, signal, sys, threading, coord
 signal.signal(signal.SIGTERM, lambda *_: os._exit(7))
 here = coord.Node("a", registry=None, options=coord.Options(default_timeout=3600)).start()
-other = coord.Node("b", bind=sys.argv[1] + "b", peers={"b": sys.argv[1] + "b", "c": sys.argv[1] + "c"}, registry=None)
+peers = {name: sys.argv[1] + name for name in "bc"}
+other = coord.Node("b", bind=peers["b"], peers=peers, data_dir=None, registry=None)
 hold, leader = here.lock("l").acquire(), here.election("e")
 leading = leader.lead()
 leading.__enter__()

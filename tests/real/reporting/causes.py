@@ -157,7 +157,9 @@ def full_disk(site, monkeypatch):
 def lost_connection(site, monkeypatch):
     if site.backend == EMBEDDED:
         address = f"ipc://{site.directory}/a"
-        node = coord.Node("a", bind=address, peers={"a": address}, group=site.group, options=OPTIONS, registry=None)
+        node = coord.Node(
+            "a", bind=address, peers={"a": address}, data_dir=None, group=site.group, options=OPTIONS, registry=None
+        )
         disconnect = site.enter_context(node).stop
     else:
         port = urlsplit(site.address).port

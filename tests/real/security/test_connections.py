@@ -47,7 +47,7 @@ def test_members_and_clients_may_share_one_key(directory: Path, connect: Connect
     ports = [free_port(), free_port()]
     peers = {name: f"tcp://127.0.0.1:{port}" for name, port in zip("ab", ports, strict=True)}
     nodes = [
-        coord.Node(name, bind=peers[name], peers=peers, keys=keys, options=STEADY, registry=None).start()
+        coord.Node(name, bind=peers[name], peers=peers, data_dir=None, keys=keys, options=STEADY, registry=None).start()
         for name in peers
     ]
     try:
@@ -299,7 +299,7 @@ def test_traffic_is_encrypted_only_with_keys(directory: Path, connect: Connect, 
     keys = coord.Keys.load(directory / "group.key") if with_keys else None
     address = f"tcp://127.0.0.1:{free_port()}"
     with (
-        coord.Node("a", bind=address, peers={"a": address}, keys=keys, options=STEADY, registry=None),
+        coord.Node("a", bind=address, peers={"a": address}, data_dir=None, keys=keys, options=STEADY, registry=None),
         eavesdropper(address) as (tapped, captured),
     ):
         client = connect([tapped], keys=keys)

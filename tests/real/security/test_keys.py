@@ -134,7 +134,7 @@ def test_which_names_each_key_may_use(directory: Path) -> None:
 def test_a_node_with_the_key_of_another_member_is_refused(directory: Path) -> None:
     public = generate(str(directory / "a.key"))
     keys = coord.Keys(coord.Keys.load(directory / "a.key").secret.hex(), members={"a": public, "b": A_KEY})
-    coord.Node("a", bind="tcp://0.0.0.0:7400", peers={"a": "tcp://192.0.2.1:7400"}, keys=keys)
+    coord.Node("a", bind="tcp://0.0.0.0:7400", peers={"a": "tcp://192.0.2.1:7400"}, data_dir=None, keys=keys)
     with pytest.raises(coord.ConfigurationError, match=f"member b {public}"):
         coord.Node("b", keys=keys)
     with pytest.raises(coord.ConfigurationError, match=r"must be a coord\.Keys object, got str"):

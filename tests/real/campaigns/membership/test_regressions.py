@@ -82,7 +82,7 @@ def test_a_client_of_another_group_is_rejected_immediately() -> None:
     # A short path: an ipc address has about a hundred bytes.
     with tempfile.TemporaryDirectory(prefix="coord") as directory:
         address = f"ipc://{directory}/a"
-        with coord.Node("a", bind=address, peers={"a": address}, registry=None):
+        with coord.Node("a", bind=address, peers={"a": address}, data_dir=None, registry=None):
             began = clock()
             with pytest.raises(coord.IdentityError, match="another"):
                 coord.connect(address, group="another", timeout=10 * MAX_WAIT)

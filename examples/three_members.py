@@ -43,7 +43,7 @@ def main(directory: str) -> None:
     }
     try:
         with member("a", directory) as node:
-            node.config.put("greeting", "hello", timeout=60)  # waits until another member has started
+            node.config.put("greeting", "hello", timeout=60)  # waits until the other members have started
             leader = node.cluster.leader()
             assert leader is not None
             print(f"{leader} leads; a wrote through it, at revision {node.config.revision}")

@@ -26,7 +26,7 @@ class Hardware:
 
 @dataclass(slots=True, frozen=True)
 class StartArguments:
-    """A member's startup arguments. They match those of `coord.Node`, except that `expect` is 0 instead of None."""
+    """A member's startup arguments. They match those of `coord.Node`, except for `expect`: see `InitialState`."""
 
     peers: Mapping[str, str]
     expect: int = 0

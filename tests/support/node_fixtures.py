@@ -38,8 +38,8 @@ class Nodes:
         self._made.append(node)
         return node
 
-    def start(self, *names: str) -> list[coord.Node]:
-        return [self.make(name).start() for name in names]
+    def start(self, *names: str, **changes: Any) -> list[coord.Node]:
+        return [self.make(name, **changes).start() for name in names]
 
     def close(self) -> None:
         for node in self._made:

@@ -95,9 +95,16 @@ class Group:
     """Members a, b and c. Stopped members start again as new nodes, with their data if the group is durable."""
 
     def __init__(
-        self, directory: str, *, durable: bool = False, options: coord.Options = STEADY, **changes: Any
+        self,
+        directory: str,
+        *,
+        durable: bool = False,
+        expect: int | None = None,
+        options: coord.Options = STEADY,
+        **changes: Any,
     ) -> None:
         self._directory = directory
+        self._expect = expect
         self._durable = durable
         self.options = replace(options, **changes)
         self.peers = {name: f"ipc://{directory}/{name}" for name in "abc"}
@@ -110,6 +117,7 @@ class Group:
             bind=self.peers[name],
             peers=self.peers,
             data_dir=os.path.join(self._directory, f"{name}.data") if self._durable else None,
+            expect=self._expect,
             options=self.options,
             registry=None,
         )

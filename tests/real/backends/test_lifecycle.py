@@ -390,7 +390,7 @@ def test_a_write_after_the_leaders_stop_needs_no_election_timeout(make_group: Ca
 
 
 def test_a_group_grows_from_two_to_three(make_group: Callable[..., Group]) -> None:
-    group = make_group(durable=True)
+    group = make_group(durable=True, expect=2)
     group.start("a")
     with pytest.raises(coord.Unavailable, match="b, c"):
         group.nodes["a"].config.put("k", 0, timeout=0.3)
@@ -428,7 +428,7 @@ def test_a_restart_of_all_members_keeps_the_data(make_group: Callable[..., Group
 def test_a_member_that_is_behind_the_compacted_log_gets_a_snapshot(
     make_group: Callable[..., Group], durable: bool
 ) -> None:
-    group = make_group(options=STEADY, durable=durable, snapshot_entries=25, snapshot_chunk_bytes=1024)
+    group = make_group(options=STEADY, durable=durable, expect=2, snapshot_entries=25, snapshot_chunk_bytes=1024)
     group.start("a", "b")
     leader = group.leader()
     for number in range(200):

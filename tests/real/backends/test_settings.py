@@ -157,7 +157,7 @@ def test_an_unresolvable_bind_name_is_rejected(nodes: Nodes) -> None:
 @pytest.mark.usefixtures("unknown_host")
 def test_a_peer_whose_name_cannot_be_resolved_is_waited_for(nodes: Nodes) -> None:
     nodes.peers["c"] = "tcp://nowhere.invalid:7402"
-    a, _ = nodes.start("a", "b")
+    a, _ = nodes.start("a", "b", expect=2)
     assert a.config.put("k", 1, timeout=MAX_WAIT) > 0
 
 

@@ -48,12 +48,12 @@ def page(workdir: Path, start_node: StartNode, monkeypatch: pytest.MonkeyPatch) 
     def start(line: str, options: str) -> None:
         coord, node, *arguments, background = shlex.split(line)
         assert (coord, node, background) == ("coord", "node", "&")
-        start_node(*arguments, cwd=str(workdir), COORD_PEERS=peers, COORD_OPTIONS=options)
+        start_node(*arguments, cwd=str(workdir), COORD_PEERS=peers, COORD_OPTIONS=options, COORD_EXPECT="2")
 
     first, second, third = starts
     assert "--name a " in first
     in_parallel(partial(start, first, LEADS), partial(start, second, FOLLOWS))
-    # Two members are enough to elect a leader. The third then joins as a follower.
+    # With COORD_EXPECT, two members elect a leader. The third then joins as a follower.
     until(lambda: run("leader", "-d", "b").stdout == "a\n", "a leads")
     start(third, FOLLOWS)
 

@@ -458,10 +458,11 @@ def test_invalid_restores_are_rejected(workdir: Path) -> None:
 
 def test_save_needs_a_quorum_unless_local(workdir: Path, start_node: StartNode) -> None:
     group = Trio(workdir, start_node, QUICK)
-    group.start("a", "b")
+    group.start("a", "b", "c")
     wait_for_leader(*group.at("a"))
     output("put", "k", "v", *group.at("a"))
-    group.nodes["b"].end(9)
+    for name in "bc":
+        group.nodes[name].end(9)
     saved = str(workdir / "saved")
     until(lambda: run("leader", *group.at("a")).returncode == NO_QUORUM, "a has lost its quorum")
     code = run("snapshot", "save", saved, "--timeout", "0.2", *group.at("a")).returncode

@@ -217,7 +217,7 @@ def test_without_a_quorum_reads_are_local_and_writes_raise_unavailable(three: Gr
 
 def test_a_write_that_raised_unavailable_has_no_effect(make_group: Callable[..., Group]) -> None:
     """A write that raised `Unavailable` is never applied, even after the quorum returns."""
-    group = make_group(durable=True, options=QUICK)
+    group = make_group(durable=True, expect=2, options=QUICK)
     group.start("a", "b")
     group.leader()
     a = group.nodes["a"]

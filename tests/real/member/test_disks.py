@@ -173,7 +173,7 @@ def test_a_member_whose_peers_differ_from_the_initial_members(nodes: Nodes) -> N
     odd = nodes.make("c", peers=nodes.peers | dict(zip("xy", free_addresses(), strict=False))).start()
     with pytest.raises(coord.Unavailable, match="there is no response from a, b"):
         odd.config.put("k", 2, timeout=1.0)
-    a, b = nodes.start("a", "b")
+    a, b = nodes.start("a", "b", expect=2)
     a.config.put("k", 1, timeout=MAX_WAIT)
     assert odd.config.get("k", linearizable=True, timeout=MAX_WAIT) == 1
     assert [member.name for member in odd.cluster.members()] == ["a", "b", "c"]

@@ -96,9 +96,8 @@ name, *groups = sys.argv[1:]
 nodes = []
 for group, text in map(str.split, groups):
     peers = dict(peer.split("=") for peer in text.split(","))
-    node = coord.Node(
-        name, group=group, bind=peers[name], peers=peers, data_dir=f"{name}-{group}", mode="thread", registry=None
-    )
+    member = {"group": group, "bind": peers[name], "peers": peers, "expect": 2, "data_dir": f"{name}-{group}"}
+    node = coord.Node(name, **member, mode="thread", registry=None)
     nodes.append(node.start())
 signal.pause()
 """

@@ -130,9 +130,8 @@ class Client(Coordinator):
         backend = ClientBackend
         if store == "etcd":
             with loading("etcd"):
-                from coord._backends.etcd.backend import EtcdBackend, EtcdConfigMap
+                from coord._backends.etcd.backend import EtcdBackend
             backend = EtcdBackend
-            self.config = EtcdConfigMap(self._caller)
         elif store == "PostgreSQL":
             with loading("PostgreSQL"):
                 from coord._backends.postgres.backend import PostgresBackend

@@ -12,5 +12,5 @@ def moved(to: str) -> Moved:
 
 
 def closed_warning(to: str) -> str:
-    """Return the warning for a process that starts to use a closed group. Its reads would otherwise seem to work."""
+    """Return the warning for a process that starts to use a closed group."""
     return f"The group is moving or has moved to {to}. Its data here is outdated, and it runs no jobs. {_REMEDY}"

@@ -25,6 +25,13 @@ class Outage:
     def __init__(self, subject: str = "its group") -> None:
         self._subject = subject
         self._causes: set[str] = set()
+        #: A read has used up its time while the group was down. Any thread may set this.
+        self.has_failed_read = False
+
+    @property
+    def is_known(self) -> bool:
+        """Whether reads need not wait to find out about the outage. It may have just ended."""
+        return self.has_failed_read or bool(self._causes)
 
     @property
     def has_started(self) -> bool:
@@ -54,6 +61,7 @@ class Outage:
 
     def end(self, name: str) -> None:
         """Log the recovery if a cause was logged. It is a warning, so that one log level shows both."""
+        self.has_failed_read = False
         if self._causes:
             self._causes.clear()
             _log.warning("%s: %s is available again.", name, self._subject)

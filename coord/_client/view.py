@@ -42,6 +42,10 @@ class ConfigReader(Protocol):
 
     def __len__(self) -> int: ...
 
+    def count_except(self, prefix: str) -> int:
+        """Return the number of keys that do not start with `prefix`, at a single revision."""
+        ...
+
     def get(self, key: str) -> KeyRecord | None: ...
 
     def value(self, key: str) -> bytes | None:
@@ -159,6 +163,32 @@ class GroupView(Protocol):
 
         The arguments must already be validated.
         """
+        ...
+
+    @property
+    def is_sole_copy(self) -> bool:
+        """Whether `config` has every finished write, because the group has no other member and has not moved."""
+        ...
+
+    def has_data(self) -> bool:
+        """Return whether `config` reads a copy that has had the group's data, however long ago. Never blocks."""
+        ...
+
+    def is_cached(self, text: str) -> bool:
+        """Return whether `Client(cache=...)` covers the key or prefix `text`."""
+        ...
+
+    def is_down(self, needs_quorum: bool) -> bool:
+        """Return whether a read cannot be answered right now, as is also the case in an election. Never blocks."""
+        ...
+
+    @property
+    def has_moved(self) -> bool:
+        """Whether a `coord move` was complete at the time of the last read. Never blocks."""
+        ...
+
+    def destination(self) -> str:
+        """Return the new address of a group that has moved, or "" if the move has been undone."""
         ...
 
     def is_ready(self) -> bool:

@@ -56,9 +56,12 @@ class Watch:
         on_close: Callable[[Watch], None],
         wait_for: WaitFor = wait_for,
         exact: bool = False,
+        omits: tuple[str, ...] = (),
     ) -> None:
         self.prefix = prefix
         self.exact = exact
+        #: The prefixes whose keys are not reported.
+        self._omits = omits
         self._conflate = conflate
         self._timeout = timeout
         self._decode = decode
@@ -164,7 +167,7 @@ class Watch:
         for change in changes:
             if change.revision < self.first_revision:
                 continue
-            if self.exact and change.key != self.prefix:
+            if (self.exact and change.key != self.prefix) or change.key.startswith(self._omits):
                 continue
             if self._conflate:
                 # Move the key to the end, so that the reader never sees revisions decrease.
@@ -262,7 +265,7 @@ class Watch:
         """Return the oldest unread change, or None. Changes are read in revision order."""
         if not self._closed:
             for change in self._first:
-                if self.exact and change.key != self.prefix:
+                if (self.exact and change.key != self.prefix) or change.key.startswith(self._omits):
                     continue
                 if not self._conflate or change.key not in self._latest:
                     return change

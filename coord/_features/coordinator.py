@@ -71,7 +71,7 @@ class Coordinator:
         self._caller = caller
         self._backend: Backend | None = None
         #: The replicated config map.
-        self.config = ConfigMap(caller)
+        self.config = ConfigMap(self)
         #: The group's membership.
         self.cluster = Cluster(caller)
         #: This coordinator's session.

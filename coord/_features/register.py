@@ -30,6 +30,7 @@ from coord._consensus.paxos.operations import (
     UNSENT,
 )
 from coord._features.calls.caller import Caller
+from coord._features.config.updating import call_update, own_copy
 from coord._features.running import lost_terms
 from coord._features.signatures import Updated
 from coord._features.usage import misuse
@@ -113,21 +114,22 @@ class Register:
     ) -> Updated:
         """Atomically set the register to `fn(value)`, and return the new value.
 
-        `fn` receives `default` if the register is empty. `default` is not copied, so `fn` must not change it.
+        `fn` receives `default` if the register is empty. A list or dict is copied first. Raises TypeError if `fn`
+        changes a list or dict in place, and returns something else.
 
         `fn` is called again after a concurrent write, so it must have no side effects. Raises Unavailable if conflicts
         continue until the timeout.
         """
         check_sync(fn, "update")
-        timeout, loop = self._caller.await_start(timeout), self._caller.running_loop()
+        timeout, loop = self._caller.await_group(timeout), self._caller.running_loop()
         deadline, pause = self._caller.deadline(loop, timeout), 0.002
         while True:
             if (entry := self.entry(timeout=max(0.0, deadline - loop.clock()))) is None:
                 version = 0
-                value = misuse.call_update_with_default(fn, default, self.name)
+                value = call_update(fn, own_copy(default), self.name)
             else:
                 found, version = entry
-                value = misuse.call_update(fn, found, self.name)
+                value = call_update(fn, found, self.name)
             if (left := deadline - loop.clock()) > 0:
                 with suppress(Conflict):
                     self._call(SET, _encoded(value), version, left, partial(self._updated, value))
@@ -160,7 +162,7 @@ def names(caller: Caller, prefix: str, decisions: bool, timeout: float | timedel
     if prefix != "":
         prefix = check_name(prefix, "register", NAME_BYTES_MAX)
         misuse.check_glob(prefix)
-    timeout = caller.await_start(timeout)
+    timeout = caller.await_group(timeout)
     loop, key = caller.running_loop(), (DECISION if decisions else REGISTER) + prefix
     deadline, after, more = caller.deadline(loop, timeout), "", True
     found: list[str] = []
@@ -194,7 +196,7 @@ class Decisions:
     ) -> Any:
         ttl = check_ttl(ttl)
         kind, encoded = SET, _encoded(value)
-        timeout, loop = self._caller.await_start(timeout), self._caller.running_loop()
+        timeout, loop = self._caller.await_group(timeout), self._caller.running_loop()
         if ttl is not None:
             kind, encoded = SET_EXPIRING, expiring.Expiring(math.ceil(ttl * 1e9), 0, encoded).encode()
         deadline = self._caller.deadline(loop, timeout)
@@ -229,7 +231,7 @@ class Decisions:
 
     def _request(self, name: str, kind: int, value: bytes, timeout: float | timedelta | None) -> bytes:
         name = check_name(name, "decision", NAME_BYTES_MAX)
-        timeout = self._caller.await_start(timeout)
+        timeout = self._caller.await_group(timeout)
         loop, generation = self._caller.running_loop(), self._generation
         loop.check()
         started_at, (until, found) = loop.clock(), self._cache.get(name, (0.0, b""))
@@ -262,7 +264,7 @@ def _call(
     """Run one operation, and return the result of calling `read` on its response."""
     check_frames(caller, "registers")
     caller.require_time(timeout)
-    timeout, loop = caller.await_start(timeout), caller.running_loop()
+    timeout, loop = caller.await_group(timeout), caller.running_loop()
     deadline = caller.deadline(loop, timeout)
     grace_until = loop.clock() + lost_terms.TRAPPED_SECONDS
     while True:

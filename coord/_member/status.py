@@ -80,11 +80,16 @@ class ReplicaStatus:
         may call this."""
         replica = self._replica
         if not self._freshness.is_blank:
-            return False
+            # Workers treat the answers of a sole member without an address as current, so it first applies its log.
+            return self._freshness.fresh_at == -math.inf and self._is_unreachable_sole_member()
         if replica.seeds.voters:
             return True  # a spare never gets data, and must not report every key as absent
         is_new = now < self._freshness.started_at + max(FIRST_COPY_SECONDS, replica.options.election_timeout[1])
         return is_new or bool(self._refusals.reason or self._refusals.from_other_groups) or not self.lacks_majority()
+
+    def _is_unreachable_sole_member(self) -> bool:
+        core = self._replica.core
+        return core.lone and not any(member.address for member in core.membership.members.values())
 
     def is_rejoining(self, now: float) -> bool:
         """Return whether this member has restarted, and reads should still wait until it learns what it missed."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import math
 import os
 import threading
 import weakref
@@ -73,6 +74,13 @@ class Bridge:
             return await self.request(self.caller.await_start, timeout)
         return None if timeout is None else in_seconds(timeout)
 
+    async def await_group(self, timeout: float | timedelta | None) -> float | None:
+        """The async version of `Caller.await_group`."""
+        self.callbacks.bind()
+        if self.caller.is_deferred:
+            return await self.request(self.caller.await_group, timeout)
+        return self.caller.await_group(timeout)
+
     async def running_loop(self) -> Loop:
         """Return the coordinator's background loop. This is the async version of `Caller.running_loop`."""
         await self.await_start(None)
@@ -118,6 +126,8 @@ class Bridge:
 
     async def request(self, function: Callable[..., T], timeout: float | timedelta | None, pool: str = _CALLS) -> T:
         """Run `function(timeout=timeout)` on a pool thread. Waiting for a free thread counts towards the timeout."""
+        if timeout in (None, math.inf) and self.caller.serving.calls_outlast_outage():
+            return await self.wait(partial(function, timeout=timeout))  # a pool thread could not be cancelled
         seconds, started_at = self.caller.default_timeout if timeout is None else in_seconds(timeout), clock()
         if not isinstance(seconds, int | float) or isinstance(seconds, bool) or not 0 <= seconds < float("inf"):
             return await self.call(function, timeout=timeout)

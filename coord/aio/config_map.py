@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable, Mapping
 from datetime import timedelta
 from functools import partial
-from types import TracebackType
+from operator import attrgetter
+from types import MappingProxyType, TracebackType
 from typing import Any, overload
 
 from coord._client.proposals import Maker
+from coord._client.view import GroupView
 from coord._client.watches import Event
 from coord._consensus.machine import commands, fields
 from coord._consensus.machine.replies import OK
@@ -22,10 +25,13 @@ from coord._features.calls.config_writes import Entry
 from coord._features.calls.local_view import LocalView
 from coord._features.calls.remote_view import RemoteView, record_of
 from coord._features.config import config_map as maps
-from coord._features.config.watching import check_retry, open_watch
+from coord._features.config import reads as sync_reads
+from coord._features.config.updating import NO_TTL, NoTtl
+from coord._features.config.watching import WatchOptions, check_retry, open_watch
 from coord._features.signatures import T
 from coord._features.usage import guesses, misuse
 from coord._platform.event_loops import TaskWaiter
+from coord.aio import reads
 from coord.aio.bridge import Bridge, HasBridge, bridge_of
 from coord.aio.changes import ConfigChanges
 from coord.aio.watch import Watch
@@ -41,8 +47,6 @@ class ConfigMap:
 
     def __init__(self, coordinator: HasBridge | Bridge) -> None:
         self._bridge = bridge_of(coordinator)
-        #: The view of the local copy, once its plain reads no longer wait for the group.
-        self._current_view: LocalView | None = None
 
     @property
     def sync(self) -> maps.ConfigMap:
@@ -63,7 +67,8 @@ class ConfigMap:
         """Return the value of `key`, or `default` if the key does not exist."""
         if not linearizable and (answer := await self._remembered(key, timeout, max_age, min_revision)):
             return default if answer.value is None else decode_value(answer.value[1])
-        return await self._read(partial(self.sync.get, key, default), linearizable, timeout, max_age, min_revision)
+        attempt = partial(self._read, partial(self.sync.get, key, default))
+        return await reads.read(self._bridge, attempt, key, linearizable, timeout, max_age, min_revision)
 
     async def entry(
         self,
@@ -78,46 +83,66 @@ class ConfigMap:
         if not linearizable and (answer := await self._remembered(key, timeout, max_age, min_revision)):
             now = self._bridge.caller.view.group_time()
             return None if answer.value is None else writes.entry_of(key, record_of(answer.value), now)
-        entry: Entry | None = await self._read(
-            partial(self.sync.entry, key), linearizable, timeout, max_age, min_revision
-        )
+        attempt = partial(self._read, partial(self.sync.entry, key))
+        entry: Entry | None = await reads.read(self._bridge, attempt, key, linearizable, timeout, max_age, min_revision)
         return entry
 
     async def entries(
-        self, prefix: str = "", *, linearizable: bool = False, timeout: float | timedelta | None = None
+        self,
+        prefix: str = "",
+        *,
+        linearizable: bool = False,
+        timeout: float | timedelta | None = None,
+        max_age: float | timedelta | None = None,
     ) -> list[Entry]:
         """Return the `Entry` of each key that starts with `prefix`, sorted by key and read at a single revision."""
-        return await self._bridge.request(partial(self.sync.entries, prefix, linearizable=linearizable), timeout)
+        return await self._list(self.sync.entries, prefix, linearizable, timeout, max_age)
 
     async def keys(
-        self, prefix: str = "", *, linearizable: bool = False, timeout: float | timedelta | None = None
+        self,
+        prefix: str = "",
+        *,
+        linearizable: bool = False,
+        timeout: float | timedelta | None = None,
+        max_age: float | timedelta | None = None,
     ) -> list[str]:
         """Return the keys that start with `prefix`, in order."""
-        return await self._bridge.request(partial(self.sync.keys, prefix, linearizable=linearizable), timeout)
+        return await self._list(self.sync.keys, prefix, linearizable, timeout, max_age)
 
     async def items(
-        self, prefix: str = "", *, linearizable: bool = False, timeout: float | timedelta | None = None
+        self,
+        prefix: str = "",
+        *,
+        linearizable: bool = False,
+        timeout: float | timedelta | None = None,
+        max_age: float | timedelta | None = None,
     ) -> list[tuple[str, Any]]:
         """Return a (key, value) pair for each key that starts with `prefix`, sorted and read at a single revision."""
-        return await self._bridge.request(partial(self.sync.items, prefix, linearizable=linearizable), timeout)
+        return await self._list(self.sync.items, prefix, linearizable, timeout, max_age)
 
     async def values(
-        self, prefix: str = "", *, linearizable: bool = False, timeout: float | timedelta | None = None
+        self,
+        prefix: str = "",
+        *,
+        linearizable: bool = False,
+        timeout: float | timedelta | None = None,
+        max_age: float | timedelta | None = None,
     ) -> list[Any]:
         """Return the values of the keys that start with `prefix`, sorted by key and read at a single revision."""
-        return await self._bridge.request(partial(self.sync.values, prefix, linearizable=linearizable), timeout)
+        return await self._list(self.sync.values, prefix, linearizable, timeout, max_age)
 
     async def snapshot(self) -> Mapping[str, Any]:
-        """Return an immutable copy of the whole map at one revision."""
-        return await self._bridge.query(self.sync.snapshot)
+        """Return an immutable copy of the application's keys at one revision."""
+        return MappingProxyType(dict(await self.items()))
 
     async def revision(self) -> int:
-        """Return the latest revision that default (non-linearizable) reads can see."""
-        return await self._bridge.query(lambda: self.sync.revision)
+        """Return the revision of the latest change."""
+        function = partial(sync_reads.read, self._bridge.caller, attrgetter("revision"), "")
+        revision: int = await reads.read_on_thread(self._bridge, function, "")
+        return revision
 
     def age(self) -> float:
-        """Return the maximum staleness of default reads in seconds, or infinity if a lazy handle has not started
-        yet."""
+        """Return the maximum staleness of reads with `max_age` in seconds, or infinity before a lazy start."""
         return float("inf") if self._bridge.caller.is_deferred else self.sync.age()
 
     # -- writing
@@ -173,16 +198,29 @@ class ConfigMap:
         fn: Callable[[Any], Awaitable[T]],
         *,
         default: Any = None,
+        ttl: float | timedelta | NoTtl | None = NO_TTL,
         timeout: float | timedelta | None = None,
     ) -> T: ...
 
     @overload
     async def update(
-        self, key: str, fn: Callable[[Any], T], *, default: Any = None, timeout: float | timedelta | None = None
+        self,
+        key: str,
+        fn: Callable[[Any], T],
+        *,
+        default: Any = None,
+        ttl: float | timedelta | NoTtl | None = NO_TTL,
+        timeout: float | timedelta | None = None,
     ) -> T: ...
 
     async def update(
-        self, key: str, fn: Callable[[Any], Any], *, default: Any = None, timeout: float | timedelta | None = None
+        self,
+        key: str,
+        fn: Callable[[Any], Any],
+        *,
+        default: Any = None,
+        ttl: float | timedelta | NoTtl | None = NO_TTL,
+        timeout: float | timedelta | None = None,
     ) -> Any:
         """Set `key` to `fn(value)`, and return the new value.
 
@@ -190,7 +228,7 @@ class ConfigMap:
         on a thread.
         """
         misuse.record_write(key)
-        return await self._bridge.update(partial(self.sync.update, key, default=default), fn, timeout)
+        return await self._bridge.update(partial(self.sync.update, key, default=default, ttl=ttl), fn, timeout)
 
     async def pop(self, key: str, *default: Any) -> Any:
         """Delete `key` and return its value. If it does not exist, return `default` or raise KeyError."""
@@ -228,6 +266,7 @@ class ConfigMap:
         exact: bool = False,
         on_end: Callable[[CoordError | None], object] | None = None,
         retry: bool = False,
+        max_age: float | timedelta | None = None,
     ) -> Watch:
         """Watch the keys that start with `prefix`: `async for event in config.watch("db/")`.
 
@@ -241,22 +280,36 @@ class ConfigMap:
         if on_end is not None and prefix:
             commands.check_key(prefix)
         timeout = in_seconds(timeout)
+        options = WatchOptions(prefix, from_revision, initial, conflate, timeout, exact, max_age, retry)
         if retry:
-            check_retry(callback, prefix, from_revision, timeout, exact)
-        begin = partial(open_watch, self._bridge.caller, prefix, from_revision, initial, conflate, timeout, exact=exact)
+            check_retry(callback, options)
+        begin = partial(open_watch, self._bridge.caller, options)
         return Watch(begin, self._bridge, prefix=prefix, timeout=timeout, callback=callback, on_end=on_end, retry=retry)
 
     # -- internal
 
+    async def _list(
+        self,
+        function: Callable[..., T],
+        prefix: str,
+        linearizable: bool,
+        timeout: float | timedelta | None,
+        max_age: float | timedelta | None,
+    ) -> T:
+        function = partial(function, prefix)
+        return await reads.read_on_thread(self._bridge, function, prefix or "", linearizable, timeout, max_age)
+
     async def _remembered(
         self, key: str, timeout: float | timedelta | None, max_age: object, min_revision: object
     ) -> QueryResponse | None:
-        """Return a worker's remembered answer to a plain read, or None. Never blocks."""
+        """Return a worker's remembered answer if it is recent enough, or None. Never blocks."""
         caller = self._bridge.caller
-        if max_age is not None or min_revision is not None or caller.is_deferred or type(key) is not str:
+        if min_revision is not None or caller.is_deferred or type(key) is not str:
             return None
         loop = caller.running_loop()
         if not isinstance(view := caller.view, RemoteView):
+            return None
+        if not (view.is_sole_copy if max_age is None else _is_recent(view, max_age)):
             return None
         self._bridge.callbacks.bind()
         caller.deadline(loop, timeout)  # an invalid timeout must fail even if the read does not wait
@@ -274,22 +327,28 @@ class ConfigMap:
         min_revision: int | None,
     ) -> Any:
         """Call `read` directly if the local copy can serve it without blocking. Otherwise use a thread."""
-        bridge, timeout = self._bridge, await self._bridge.await_start(timeout)
-        loop = bridge.caller.running_loop()
-        view: object = bridge.caller.view
-        if (local := self._current_view) is not None and view is local and max_age is None and min_revision is None:
-            if linearizable:
+        bridge, caller = self._bridge, self._bridge.caller
+        if not caller.is_deferred and min_revision is None:
+            loop = caller.running_loop()
+            if isinstance(view := caller.view, LocalView):
                 loop.check()
-                started_at = loop.clock()
-                await bridge.run(steps.confirm_reads(bridge.caller, loop, timeout, TaskWaiter), timeout)
-                local.copy.freshness.confirm(started_at)
-            return read(timeout=timeout)
-        result = await bridge.request(
-            partial(read, linearizable=linearizable, max_age=max_age, min_revision=min_revision), timeout
-        )
-        if isinstance(view, LocalView) and not view.copy.freshness.is_blank:
-            self._current_view = view
-        return result
+                if linearizable or (max_age is None and not view.is_sole_copy):
+                    timeout = in_seconds(timeout)
+                    started_at = loop.clock()
+                    await bridge.run(steps.confirm_reads(caller, loop, timeout, TaskWaiter), timeout)
+                    view.copy.freshness.confirm(started_at)
+                    max_age = None
+                if max_age is None or _is_recent(view, max_age):
+                    bridge.callbacks.bind()
+                    return read(timeout=timeout, max_age=math.inf)
+        function = partial(read, linearizable=linearizable, max_age=max_age, min_revision=min_revision)
+        return await bridge.request(function, timeout)
+
+
+def _is_recent(view: GroupView, max_age: object) -> bool:
+    """Return whether a read of the local copy meets `max_age` without waiting. An invalid `max_age` does not."""
+    seconds = max_age.total_seconds() if isinstance(max_age, timedelta) else max_age
+    return isinstance(seconds, int | float) and view.age() < seconds and not view.has_moved
 
 
 @guesses.only_async_with
@@ -329,7 +388,7 @@ async def _write(
 ) -> tuple[int, int, int]:
     """Send a write, and return (OK, revision, number of keys changed)."""
     misuse.record_write(arguments[0])
-    caller, timeout = bridge.caller, await bridge.await_start(timeout)
+    caller, timeout = bridge.caller, await bridge.await_group(timeout)
     loop = caller.running_loop()
     replies: list[Any] = []
     await bridge.run(steps.write(caller, loop, maker, arguments, timeout, replies, TaskWaiter), timeout)

@@ -12,6 +12,7 @@ from coord._features.recipes import barrier, counter, party
 from coord._features.usage import guesses
 from coord._features.usage.misuse import DEFAULT_TIMEOUT
 from coord.aio.bridge import Bridge
+from coord.aio.reads import read_on_thread
 from coord.aio.subscription import AsyncFeed, Subscription
 from coord.errors import CoordError, OutcomeUnknown
 
@@ -42,14 +43,22 @@ class Party:
         """Leave the party. If the task is cancelled, the handle leaves in the background."""
         await self._bridge.wait(partial(self.sync.leave, timeout), _nothing)
 
-    async def members(self, *, linearizable: bool = False, timeout: float | timedelta | None = None) -> dict[str, Any]:
+    async def members(
+        self,
+        *,
+        linearizable: bool = False,
+        timeout: float | timedelta | None = None,
+        max_age: float | timedelta | None = None,
+    ) -> dict[str, Any]:
         """Return a dict that maps each party member's name to its value, read at a single revision."""
-        return await self._bridge.request(partial(self.sync.members, linearizable=linearizable), timeout)
+        return await read_on_thread(self._bridge, self.sync.members, self.sync._prefix, linearizable, timeout, max_age)
 
-    def watch(self, callback: Callable[[dict[str, Any]], object]) -> Subscription:
+    def watch(
+        self, callback: Callable[[dict[str, Any]], object], *, max_age: float | timedelta | None = None
+    ) -> Subscription:
         """Call `callback(members)` now and after each change. Changes during a call are reported together."""
         queued = self._bridge.callbacks.queued(callback, "watch", conflate=True)
-        feed = AsyncFeed(self._bridge, partial(self.sync.watch, queued), queued.close)
+        feed = AsyncFeed(self._bridge, partial(self.sync.watch, queued, max_age=max_age), queued.close)
         feed.start("the watch of a party")
         return Subscription(feed)
 
@@ -145,12 +154,12 @@ class Counter:
         return self.sync.default
 
     async def value(self) -> int:
-        """Return the value with a non-linearizable read, which may miss recent increments by other processes."""
-        return await self._bridge.query(lambda: self.sync.value)
+        """Return the current value."""
+        return await read_on_thread(self._bridge, self.sync._read, self.sync._key)
 
-    async def get(self, *, timeout: float | timedelta | None = None) -> int:
-        """Return the value with a linearizable read."""
-        return await self._bridge.request(self.sync.get, timeout)
+    async def get(self, *, timeout: float | timedelta | None = None, max_age: float | timedelta | None = None) -> int:
+        """Return the current value, or one that is at most `max_age` seconds old."""
+        return await read_on_thread(self._bridge, self.sync._read, self.sync._key, max_age is None, timeout, max_age)
 
     async def add(self, n: int = 1, *, timeout: float | timedelta | None = None) -> int:
         """Add `n` atomically, and return the sum. A cancelled call may still take effect."""

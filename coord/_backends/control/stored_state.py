@@ -18,6 +18,7 @@ from coord._consensus.raft.membership import Membership
 from coord._consensus.storage.directory import StoredIdentity
 from coord._features.calls.caller import Caller
 from coord._features.calls.status import Member, Status
+from coord._features.config.config_map import ConfigMap
 from coord._features.coordinator import Coordinator
 from coord._member import queries
 from coord._reporting.sessions import session_rows
@@ -68,6 +69,7 @@ class StoredCoordinator(Coordinator):
         caller.view = cast(GroupView, StoredView(machine))
         caller.is_current = is_current
         super().__init__(caller)
+        self.config = ConfigMap(caller)
         self.identity, self.membership, self.machine = identity, membership, machine
 
     def status(self) -> Status:

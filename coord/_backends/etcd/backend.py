@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-from datetime import timedelta
 from typing import Any, cast
 from urllib.parse import unquote
 
@@ -13,15 +12,13 @@ from coord._backends.etcd.engine import EtcdEngine
 from coord._backends.etcd.gateway import Gateway
 from coord._backends.etcd.layout import ROOT, Layout
 from coord._backends.etcd.report import etcd_report
-from coord._backends.etcd.view import EtcdReader, EtcdView
+from coord._backends.etcd.view import EtcdView
 from coord._backends.etcd.workers import GatewayWakeups
 from coord._backends.metric_readers import ClientReader
 from coord._backends.store_backend import Role, StoreBackend
 from coord._client.loop import Loop
 from coord._client.view import GroupView
-from coord._features.calls.config_writes import Entry
 from coord._features.calls.status import Status
-from coord._features.config.config_map import ConfigMap, check_prefix
 from coord.errors import Unavailable, Unsupported
 from coord.health import PROBE_SECONDS, Health
 from coord.metrics.families import Sample
@@ -113,16 +110,6 @@ class EtcdBackend(StoreBackend):
             except Unavailable:
                 return False
         return bool(loop.when(lambda: loop.engine.own.is_open or None, deadline))
-
-
-class EtcdConfigMap(ConfigMap):
-    def entries(
-        self, prefix: str = "", *, linearizable: bool = False, timeout: float | timedelta | None = None
-    ) -> list[Entry]:
-        reader = self._caller.config_as_of(linearizable, timeout)
-        if isinstance(reader, EtcdReader):
-            return reader.entries(check_prefix(prefix))
-        return super().entries(prefix, linearizable=linearizable, timeout=timeout)  # under `coord.testing.in_memory`
 
 
 class _EtcdHealth(Health):

@@ -32,7 +32,6 @@ from coord._consensus.machine.lock_table import Delay, HoldRecord, Waiting
 from coord._consensus.machine.records import DELETE, PUT, KeyChange, KeyRecord
 from coord._consensus.wire.owner_names import shown
 from coord._features.calls.caller import Caller
-from coord._features.calls.config_writes import Entry, entry_of
 from coord._features.calls.remote_view import is_valid_key_text
 from coord._features.running import lost_terms
 from coord._platform.threads import copy_error
@@ -46,6 +45,9 @@ _POLL_SECONDS = 0.1
 
 class EtcdView:
     """Implements `coord._client.view.GroupView`."""
+
+    is_sole_copy = False
+    has_moved = False
 
     def __init__(self, caller: Caller, loop: Loop, gateway: Gateway, layout: Layout) -> None:
         self._caller, self._loop = caller, loop
@@ -88,6 +90,18 @@ class EtcdView:
         self, linearizable: bool, timeout: float | None, max_age: float | None, min_revision: int | None
     ) -> ConfigReader:
         return EtcdReader(self, timeout, min_revision or 0)
+
+    def has_data(self) -> bool:
+        return False
+
+    def is_cached(self, text: str) -> bool:
+        return False
+
+    def is_down(self, needs_quorum: bool) -> bool:
+        return self.gateway.all_failed
+
+    def destination(self) -> str:
+        return ""
 
     def age(self) -> float:
         return self._loop.clock() - self.engine.leader_confirmed_at
@@ -289,6 +303,14 @@ class EtcdReader:
             request = {**kv.under(self._layout.config), "count_only": True}
             return int(self._gateway.call("kv/range", request, deadline).get("count", 0))
 
+    def count_except(self, prefix: str) -> int:
+        spans = self._layout.config, self._layout.key(prefix)
+        request = {"success": [{"request_range": {**kv.under(span), "count_only": True}} for span in spans]}
+        with self._reading() as deadline:
+            responses = self._gateway.call("kv/txn", request, deadline)["responses"]
+        total, omitted = (int(response["response_range"].get("count", 0)) for response in responses)
+        return total - omitted
+
     def value(self, key: str) -> bytes | None:
         with self._reading() as deadline:
             return next((from_etcd(pair.value) for pair in self._find(key, deadline)), None)
@@ -297,14 +319,11 @@ class EtcdReader:
         with self._reading() as deadline:
             return next((self._with_expiry(pair, deadline) for pair in self._find(key, deadline)), None)
 
-    def entries(self, prefix: str) -> list[Entry]:
-        """Return the entries under `prefix`, including their expiry times, which `range` omits. This costs one extra
-        request for each key that has a TTL."""
+    def range_with_expiries(self, prefix: str, omitted: tuple[str, ...]) -> list[tuple[str, KeyRecord]]:
+        """Return the records of `range` with their expiry times, which costs a request for each key with a TTL."""
         with self._reading() as deadline:
-            pairs = self._scan(prefix, keys_only=False)[1]
-            records = [(self._layout.name(pair.key), self._with_expiry(pair, deadline)) for pair in pairs]
-        now = self._view.group_time()
-        return [entry_of(key, record, now) for key, record in records]
+            named = ((self._layout.name(pair.key), pair) for pair in self._scan(prefix, keys_only=False)[1])
+            return [(key, self._with_expiry(pair, deadline)) for key, pair in named if not key.startswith(omitted)]
 
     def range(self, prefix: str = "") -> tuple[int, list[tuple[str, KeyRecord]]]:
         revision, pairs = self._scan(prefix, keys_only=False)

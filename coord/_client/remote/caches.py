@@ -96,6 +96,9 @@ class Caches:
         for cache in self._caches:
             cache.age = Age()
 
+    def covers(self, text: str) -> bool:
+        return bool(self._caches and self._index.matching(text))
+
     def copy_of(self, text: str, revision: int) -> KeyMirror | None:
         """Return a readable cache for the prefix `text`, or None.
 

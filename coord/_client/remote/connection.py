@@ -113,6 +113,8 @@ class MemberConnection:
         #: The last reported leader ("" if unknown) and members of the group.
         self.leader = ""
         self.members: list[tuple[str, str, bool]] = []
+        #: The attached member has every finished write. Without an address, it cannot gain peers while it runs.
+        self.is_sole_copy = False
         #: Addresses at which another group answered.
         self.foreign_addresses: set[str] = set()
         #: Addresses where one end of the connection does not accept the other's key.
@@ -144,6 +146,10 @@ class MemberConnection:
         self._member_revision = self._pinged_revision = 0
         #: Log indexes that the attached member had applied at the last two renewals, oldest first.
         self._recent_indexes = 0, 0
+
+    def has_data(self) -> bool:
+        """Return whether a member has reported any part of the group's log. Thread-safe."""
+        return self._owner.seen.value > 0 or self._recent_indexes[1] > 0
 
     def age(self, now: float) -> float:
         """Return the maximum staleness of a query sent now, in seconds. Thread-safe."""
@@ -379,8 +385,14 @@ class MemberConnection:
         """Where to find the group if it was closed when this client attached. `Welcome` has no room for an address."""
         return "the address that `coord status` shows" if self.settings.get("moved") else None
 
+    @property
+    def is_handed_over(self) -> bool:
+        """Whether the group has completed a move. When that changes, a member makes its clients attach again."""
+        return "handed_over" in self.settings
+
     def learn(self, leader: str, members: list[tuple[str, str, bool]]) -> None:
         self.leader, self.members = leader, members
+        self.is_sole_copy = len(members) == 1 and not members[0][1] and not self.is_handed_over
         self.selector.learn(members, leader)
         # The members of an elastic group have new addresses after each roll-out.
         self.foreign_addresses.intersection_update(self.selector.addresses())

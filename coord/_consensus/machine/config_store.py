@@ -325,6 +325,11 @@ class ConfigStore:
         """Return the sorted keys with `prefix`, all at one revision."""
         return self.freeze().keys(prefix)
 
+    def count_except(self, prefix: str) -> int:
+        """Return the number of keys that do not start with `prefix`."""
+        frozen = self.freeze()
+        return len(frozen) - len(frozen.keys(prefix))
+
     def key_blocks(self, prefix: str) -> Iterator[tuple[str, ...]]:
         """Yield the keys that start with `prefix` in order, one index block at a time.
 

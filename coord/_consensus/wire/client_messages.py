@@ -213,6 +213,9 @@ class QueryRequest:
     - "job_records" (prefix, selection, after): (whether there are more, rows). One page of a selection from
       `coord._consensus.machine.job_selection`. Members of 0.5.0 and earlier answer UNSUPPORTED.
     - "count" (prefix): the number of keys with the prefix.
+    - "count_except" ("", prefix): the number of keys without the prefix. Members of 0.10.0 answer UNSUPPORTED.
+    - "destination" (): the group's new address if a move is complete, or else "". Sent only to a member whose `Welcome`
+      has the setting "handed_over".
     - "lock" (name): (cluster time, whether the group can grant anything yet, permits or 0, holders, queue, delays,
       number of holders, length of the queue). A client that supports protocol version 4 also gets the
       (session, request) of each cached hold, as further fields. At most ROWS_MAX of each. Holders have the fields of

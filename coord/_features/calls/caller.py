@@ -252,6 +252,13 @@ class Caller:
             raise self.still_starting()
         return left
 
+    def await_group(self, timeout: float | timedelta | None) -> float | None:
+        """Like `await_start`, for the application's writes. Without a timeout, they wait while a server is loading."""
+        if timeout is None and self.serving.calls_outlast_outage():
+            self.lifecycle.outlast_outage(self.serving.calls_outlast_outage)
+            timeout = math.inf if self.serving.calls_outlast_outage() else None
+        return self.await_start(timeout)
+
     def still_starting(self) -> Unavailable:
         engine: object = loop.engine if (loop := self.loop) is not None and loop.running else None
         why = ". Its member may be paused, or may be loading its data"
@@ -334,6 +341,10 @@ class Caller:
             raise Unsupported(self.unsupported[feature])
         return self.view
 
+    def clock(self) -> float:
+        """Return the loop's time, which may be virtual. Unlike the loop, this is available before the start."""
+        return clock() if (loop := self.loop) is None else loop.clock()
+
     def deadline(self, loop: Loop, timeout: float | timedelta | None) -> float:
         return loop.clock() + self._seconds(timeout)
 
@@ -381,7 +392,7 @@ class Caller:
         return seconds
 
     def config(self) -> ConfigReader:
-        """Return a reader for default (non-linearizable) reads of the config map."""
+        """Return a reader of the local copy of the config map, which may be out of date."""
         # Skip `running_loop`, whose `getpid` call takes longer than the read itself. In a forked child, `check` raises
         # ForkedError. A restartable coordinator may have to start first.
         loop = None if self.lifecycle.is_restartable else self.loop
@@ -395,7 +406,7 @@ class Caller:
         max_age: float | timedelta | None = None,
         min_revision: int | None = None,
     ) -> ConfigReader:
-        """Return a config reader that meets the given consistency options. See `ConfigMap.get` for the options."""
+        """Return a config reader for the options of `ConfigMap.get`. Without any, it reads the local copy."""
         is_default = not linearizable and timeout is None and max_age is None and min_revision is None
         if is_default and not self.lifecycle.start_pending:
             return self.config()

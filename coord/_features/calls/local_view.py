@@ -23,6 +23,7 @@ from coord._client.view import (
     too_stale,
 )
 from coord._client.watches import Event, Watch
+from coord._consensus.machine.commands import HANDED_OVER
 from coord._consensus.machine.history import InitialEvents
 from coord._consensus.machine.records import PUT, KeyChange, KeyRecord
 from coord._features.calls.caller import Caller
@@ -66,6 +67,10 @@ class LocalView(ABC):
     config = _ConfigOnFirstRead()
 
     @property
+    def is_sole_copy(self) -> bool:
+        return False
+
+    @property
     @abstractmethod
     def copy(self) -> LocalCopy:
         """The loop's engine."""
@@ -104,6 +109,22 @@ class LocalView(ABC):
                 self._confirm(max(0.0, min(max_age, deadline - self._loop.clock())))
                 return
         raise too_stale(self.age(), max_age)
+
+    def has_data(self) -> bool:
+        return not self.copy.freshness.is_blank
+
+    def is_cached(self, text: str) -> bool:
+        return False
+
+    def is_down(self, needs_quorum: bool) -> bool:
+        return needs_quorum and not self.copy.can_send
+
+    @property
+    def has_moved(self) -> bool:
+        return self.copy.machine.move.stage == HANDED_OVER
+
+    def destination(self) -> str:
+        return self.copy.machine.move.to
 
     def is_ready(self) -> bool:
         copy = self.copy
@@ -148,7 +169,7 @@ class LocalView(ABC):
         ):
             raise copy.status.loading_error()
         if copy.freshness.is_blank and self._empty_warning.is_first():
-            _log.warning("%s: no majority has been reachable since startup, so reads see an empty copy", loop.name)
+            _log.warning("%s: no majority has been reachable since startup, so this member has no data", loop.name)
 
     def age(self) -> float:
         return self.copy.status.age(self._loop.clock())

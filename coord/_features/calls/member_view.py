@@ -8,6 +8,7 @@ from typing import TypeVar
 
 from coord._client.view import Answered, ConsensusView, Later, timeout_error
 from coord._consensus.machine import transaction_rows
+from coord._consensus.machine.commands import HANDED_OVER
 from coord._consensus.paxos.operations import UNSENT, RegisterCall
 from coord._features.calls.local_view import LocalView
 from coord._features.running import lost_terms
@@ -28,6 +29,17 @@ class MemberView(LocalView, ConsensusView):
     @cached_property
     def copy(self) -> Replica:
         return member_of(self._loop)
+
+    @property
+    def is_sole_copy(self) -> bool:
+        core, machine = self.copy.core, self.copy.machine
+        # The membership is the newest in the log, so it lists a new member before that member can commit anything.
+        return (
+            len(core.membership.members) == 1
+            and (leading := core.leading) is not None
+            and leading.term_start <= machine.applied_index >= core.history.latest_index
+            and machine.move.stage != HANDED_OVER
+        )
 
     def stem(self, session: int, timeout: float) -> tuple[str | None, int]:
         return queries.transaction_stem(self.copy, session, self.copy.identity.group_number)

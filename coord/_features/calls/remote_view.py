@@ -17,11 +17,11 @@ import os
 import weakref
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from functools import partial
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from coord._client.remote.caches import Caches
-from coord._client.remote.connection import NEVER
+from coord._client.remote.connection import NEVER, MemberConnection
 from coord._client.remote.engine import Remote
 from coord._client.remote.queries import Query
 from coord._client.remote.subscriptions import BEGINNING, KeyMirror, KeySubscription, WatchSink
@@ -131,6 +131,10 @@ class RemoteView(ConsensusView):
         assert isinstance(remote, Remote)
         return remote
 
+    @cached_property
+    def _connection(self) -> MemberConnection:
+        return self.remote.connection
+
     def begin(self) -> None:
         """Start maintaining the caches and the diagnosis. Called once, on the loop's thread."""
         self._loop.periodic_tasks.append(self.diagnosis.refresh)
@@ -224,6 +228,28 @@ class RemoteView(ConsensusView):
             timeout = max(0.0, deadline - self._loop.clock())
         return RemoteReader(self, timeout, linearizable=linearizable, min_index=min_index)
 
+    @property
+    def is_sole_copy(self) -> bool:
+        return self._connection.is_sole_copy
+
+    def has_data(self) -> bool:
+        return self._connection.has_data()
+
+    def is_cached(self, text: str) -> bool:
+        return type(text) is str and self.caches.covers(text)
+
+    def is_down(self, needs_quorum: bool) -> bool:
+        if self._connection.selector.attached_address is None:
+            return self._connection.selector.round_failed
+        return needs_quorum and not self._connection.leader
+
+    @property
+    def has_moved(self) -> bool:
+        return self._connection.is_handed_over
+
+    def destination(self) -> str:
+        return str(self.query("destination").value)
+
     def _fresh_revision(self, max_age: float, timeout: float | None, deadline: float) -> int:
         """Return a revision that includes every write older than `max_age` seconds.
 
@@ -259,6 +285,11 @@ class RemoteView(ConsensusView):
 
     # -- watching
 
+    @property
+    def awaits_group(self) -> bool:
+        """Whether this is a worker of an elastic group that may not exist yet."""
+        return self._connection.selector.awaits_group
+
     def watch(self, watch: Watch, from_revision: int | None, initial: bool) -> None:
         if not is_valid_key_text(watch.prefix):
             return  # no valid key has this prefix
@@ -277,7 +308,7 @@ class RemoteView(ConsensusView):
         if from_revision is not None:
             watch.begin_at(from_revision)
             place = (from_revision - 1, "", False)
-        if self.remote.connection.selector.awaits_group:
+        if self.awaits_group:
             # Applications open watches at startup, which must not fail while the group forms. All keys are new then.
             self._loop.post(partial(self._subscribe, watch, place, True, None))
             return
@@ -579,6 +610,13 @@ class RemoteReader:
         count = int(self._query("count", "").value)
         self._view.caches.doubt()
         return count
+
+    def count_except(self, prefix: str) -> int:
+        answer = self._query("count_except", "", prefix, optional=True)
+        if answer.status != OK:  # the member runs 0.10.0
+            return sum(not key.startswith(prefix) for key in self.keys())
+        self._view.caches.doubt()
+        return int(answer.value)
 
     def value(self, key: str) -> bytes | None:
         if self._is_plain and type(key) is str and (answer := self._view.remembered(key)):

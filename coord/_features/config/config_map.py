@@ -9,12 +9,15 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, MutableMapping
 from concurrent.futures import Future
 from datetime import timedelta
-from types import MappingProxyType, TracebackType
+from functools import partial
+from operator import methodcaller
+from types import TracebackType
 from typing import Any
 
+from coord._client.view import ConfigReader
 from coord._client.watches import Event, Watch
 from coord._consensus.machine import commands
-from coord._consensus.machine.config_store import STRIDE, ConfigStore
+from coord._consensus.machine.records import KeyRecord
 from coord._consensus.machine.replies import OK
 from coord._consensus.machine.values import Value, decode_value, encode_value
 from coord._durations import in_seconds
@@ -28,15 +31,17 @@ from coord._features.calls.config_writes import (
     put_arguments,
     renew_arguments,
 )
+from coord._features.config import listings, reads
+from coord._features.config.own_keys import OWN_PREFIX, omitted_under
 from coord._features.config.retrying import suggesting_retry
-from coord._features.config.watching import watch_keys
+from coord._features.config.updating import NO_TTL, NoTtl, call_update, own_copy
+from coord._features.config.watching import WatchOptions, watch_keys
 from coord._features.locks.hold import Hold, requirement
 from coord._features.locks.lock import Lock, abandon, gate_notice, optional
 from coord._features.running.enclosing import call_for
-from coord._features.signatures import Updated
+from coord._features.signatures import T, Updated
 from coord._features.usage import guesses, misuse
 from coord._platform.callbacks import check_sync
-from coord._platform.gil import yield_gil
 from coord._platform.logs import blocking_logger
 from coord._platform.strings import plain
 from coord._records.names import update_lock
@@ -70,27 +75,24 @@ class ConfigMap(MutableMapping[str, Any]):
     and dicts can be nested up to 64 levels deep. Tuples and subclasses, such as `OrderedDict` and `IntEnum`, are
     rejected, because they would be read back as a different type.
 
-    Plain reads are monotonic and include this coordinator's own writes, but may lag the group by `age()` seconds. A
-    member reads its local copy, and blocks only at startup until it has data. A client queries a member, except for
-    cached keys. On Linux, a worker answers repeated reads from memory, with the result that its host's member would
-    return. With `linearizable=True`, a read first contacts a quorum. Writes block until a quorum has stored them on
-    disk.
+    A read includes every write that finished before the read started, or raises `Unavailable`. In a group on one
+    machine, a worker answers repeated reads from memory. Otherwise, each read needs a round trip to a quorum or to the
+    server. To accept an older value, pass `max_age`. A client reads the prefixes in its `cache` locally. After a
+    completed `coord move`, reads raise `Moved`. Writes block until a quorum has stored them on disk.
 
-    Until a member is ready (see `Coordinator.wait_ready`), reads on the member and its clients behave as follows:
+    A read waits through a change of the Raft leader or of its host's member, for up to `default_timeout`. It fails
+    immediately once coord has logged an outage, so that requests do not pile up. These reads wait as a write does, even
+    in such an outage:
 
-    - If the member has data on disk, a `coord.Node` or a new worker waits up to 1 s for the group, and then reads the
-      stored data. That data lacks the writes that the member missed while it was down. After a crash, it may also lack
-      the writes of the member's last two seconds, or only its last write with `fsync="inline"`.
-    - If the member has no data and can reach its group, reads wait until it has caught up, or raise `Unavailable` after
-      their `timeout`.
-    - If the member has no data and cannot reach a majority, reads wait until 3 s after startup (the upper bound of
-      `election_timeout`), and then see an empty map.
+    - a read with a `timeout`, `linearizable=True` or `min_revision`
+    - a read in a job, in a leader or shard function, or in the block of a lock or of `Election.lead`
 
-    The rules for a member without data also apply when you open a watch or query a lock or an election.
+    While gunicorn, a worker of uWSGI or `coord worker` loads the application, reads, writes and watches without a
+    timeout wait for as long as the group is unavailable.
 
-    `len`, `keys` and iteration include coord's own keys under "coord/", such as every job record. To copy the map, use
-    `dict(config.items())`. `dict(config)` reads each key separately, and raises KeyError if another process deletes a
-    key meanwhile.
+    `len`, iteration, `popitem`, `snapshot` and the methods that take a prefix omit coord's own keys, unless the prefix
+    starts with "coord/". To copy the map, use `dict(config.items())`. `dict(config)` reads each key separately, and
+    raises KeyError if another process deletes a key meanwhile.
 
     For reads from memory, a worker remembers single keys, present or absent, and prefixes with up to about 100 KiB. It
     forgets all of them when it has 4,096 keys and prefixes, or about 8 MiB. The worker and its member each use one more
@@ -108,22 +110,26 @@ class ConfigMap(MutableMapping[str, Any]):
 
     def __init__(self, coordinator: HasCaller | Caller) -> None:
         self._caller = caller_of(coordinator)
+        #: coord's features pass the `Caller` itself. Their maps read the local copy unless a read asks for more, list
+        #: all keys, and keep their timeouts while a server is loading.
+        self._is_own = coordinator is self._caller
+        self._read = _read_as_given if self._is_own else reads.read
         #: Keys with a recent conflict, mapped to the time until which `update` queues for them immediately.
         self._contested: dict[str, float] = {}
 
     # -- reading
 
     def __getitem__(self, key: str) -> Any:
-        encoded = self._caller.config().value(key)
+        encoded = self._read(self._caller, methodcaller("value", key), key)
         if encoded is None:
             raise KeyError(key)
         return decode_value(encoded)
 
     def __contains__(self, key: object) -> bool:
-        return isinstance(key, str) and self._caller.config().value(key) is not None
+        return isinstance(key, str) and self._read(self._caller, methodcaller("value", key), key) is not None
 
     def __len__(self) -> int:
-        return len(self._caller.config())
+        return self._read(self._caller, len if self._is_own else methodcaller("count_except", OWN_PREFIX), "")
 
     def __iter__(self) -> Iterator[str]:
         return iter(self.keys())
@@ -138,16 +144,22 @@ class ConfigMap(MutableMapping[str, Any]):
         max_age: float | timedelta | None = None,
         min_revision: int | None = None,
     ) -> Any:
-        """Return the value of `key`, or `default` if the key does not exist. By default the read may be slightly stale.
+        """Return the current value of `key`, or `default` if the key does not exist. May block, or raise Unavailable.
 
-        linearizable: include every write that finished before this call started. The call may block, and raises
-            Unavailable without a quorum.
-        max_age: include every write that finished more than this many seconds before the call. If `age()` is higher,
-            the read waits up to `max_age` seconds for the leader to confirm the local copy, then raises TooStale.
-            A value shorter than a round trip, such as 0, fails even in a healthy group. Use `linearizable` instead.
-        min_revision: wait until the local copy includes this revision. Raises Unavailable on timeout.
+        linearizable: ask the group even if a cache has the key, and wait for the whole timeout in an outage.
+        max_age: read the local copy, if it includes every write that finished more than this many seconds before the
+            call. If `age()` is higher, the read waits up to `max_age` seconds for the leader to confirm the copy, then
+            raises TooStale. A value shorter than a round trip, such as 0, fails even in a healthy group. With
+            `math.inf`, the read returns the copy's value even in an outage. If there is no copy, as on etcd, or if it
+            has never had the group's data, the read is current instead.
+        min_revision: wait until the result includes this revision. Raises Unavailable on timeout.
+
+        A client's copy is that of its member, except for its `cache`. The copy never goes back in time, and includes
+        this coordinator's own writes. After a restart without a quorum, it has the data from the member's disk. After a
+        crash, that data may lack the writes of the member's last two seconds.
         """
-        encoded = self._caller.config_as_of(linearizable, timeout, max_age, min_revision).value(key)
+        look = methodcaller("value", key)
+        encoded = self._read(self._caller, look, key, linearizable, timeout, max_age, min_revision)
         return default if encoded is None else decode_value(encoded)
 
     def entry(
@@ -160,68 +172,81 @@ class ConfigMap(MutableMapping[str, Any]):
         min_revision: int | None = None,
     ) -> Entry | None:
         """Return the `Entry` of `key`, with its value and revision, or None. See `get` for the arguments."""
-        record = self._caller.config_as_of(linearizable, timeout, max_age, min_revision).get(key)
+        record = self._read(self._caller, methodcaller("get", key), key, linearizable, timeout, max_age, min_revision)
         if record is None:
             return None
         return entry_of(key, record, self._caller.view.group_time() if record.expires_at else 0)
 
     def entries(
-        self, prefix: str = "", *, linearizable: bool = False, timeout: float | timedelta | None = None
+        self,
+        prefix: str = "",
+        *,
+        linearizable: bool = False,
+        timeout: float | timedelta | None = None,
+        max_age: float | timedelta | None = None,
     ) -> list[Entry]:
         """Return the `Entry` of each key that starts with `prefix`, sorted by key and read at a single revision.
 
-        See `get` for `linearizable` and `timeout`.
+        See `get` for the other arguments.
         """
-        records = self._caller.config_as_of(linearizable, timeout).range(check_prefix(prefix))[1]
-        now = self._caller.view.group_time()
-        found: list[Entry] = []
-        for key, record in records:
-            found.append(entry_of(key, record, now))
-            if len(found) % STRIDE == 0:
-                yield_gil()
-        return found
+        prefix = check_prefix(prefix)
+        look = partial(listings.entries, self._caller, prefix, self._omitted(prefix))
+        return self._read(self._caller, look, prefix, linearizable, timeout, max_age)
 
     def keys(  # type: ignore[override]
-        self, prefix: str = "", *, linearizable: bool = False, timeout: float | timedelta | None = None
+        self,
+        prefix: str = "",
+        *,
+        linearizable: bool = False,
+        timeout: float | timedelta | None = None,
+        max_age: float | timedelta | None = None,
     ) -> list[str]:
-        """Return the sorted keys that start with `prefix`. See `get` for `linearizable` and `timeout`."""
-        return self._caller.config_as_of(linearizable, timeout).keys(check_prefix(prefix))
+        """Return the sorted keys that start with `prefix`. See `get` for the other arguments."""
+        prefix = check_prefix(prefix)
+        look = partial(listings.keys, prefix, self._omitted(prefix))
+        return self._read(self._caller, look, prefix, linearizable, timeout, max_age)
 
     def items(  # type: ignore[override]
-        self, prefix: str = "", *, linearizable: bool = False, timeout: float | timedelta | None = None
+        self,
+        prefix: str = "",
+        *,
+        linearizable: bool = False,
+        timeout: float | timedelta | None = None,
+        max_age: float | timedelta | None = None,
     ) -> list[tuple[str, Any]]:
         """Return a (key, value) pair for each key that starts with `prefix`, sorted and read at a single revision.
 
-        See `get` for `linearizable` and `timeout`.
+        See `get` for the other arguments.
         """
-        found: list[tuple[str, Any]] = []
-        for chunk in self._chunks(check_prefix(prefix), linearizable, timeout):
-            found += chunk
-        return found
+        prefix = check_prefix(prefix)
+        look = partial(listings.items, prefix, self._omitted(prefix))
+        return self._read(self._caller, look, prefix, linearizable, timeout, max_age)
 
     def values(  # type: ignore[override]
-        self, prefix: str = "", *, linearizable: bool = False, timeout: float | timedelta | None = None
+        self,
+        prefix: str = "",
+        *,
+        linearizable: bool = False,
+        timeout: float | timedelta | None = None,
+        max_age: float | timedelta | None = None,
     ) -> list[Any]:
         """Return the values of the keys that start with `prefix`, sorted by key. See `items` for the arguments."""
-        return [value for _, value in self.items(prefix, linearizable=linearizable, timeout=timeout)]
+        return [value for _, value in self.items(prefix, linearizable=linearizable, timeout=timeout, max_age=max_age)]
 
     def snapshot(self) -> Mapping[str, Any]:
-        """Return a read-only copy of the whole map at a single revision."""
-        found: dict[str, Any] = {}
-        for chunk in self._chunks("", False, None):
-            found.update(chunk)
-        return MappingProxyType(found)
+        """Return a read-only copy of the application's keys at a single revision."""
+        return self._read(self._caller, partial(listings.snapshot, self._omitted("")), "")
 
     @property
     def revision(self) -> int:
-        """The revision of the latest change in the local copy, or 0 before the first change. It never decreases."""
-        return self._caller.config().revision
+        """The revision of the latest change, or 0 before the first change. It never decreases. Blocks like `get`."""
+        return self._read(self._caller, lambda reader: reader.revision, "")
 
     def age(self) -> float:
-        """Return the maximum staleness of default (non-linearizable) reads, in seconds. Never blocks.
+        """Return the maximum staleness of the copy that reads with `max_age` use, in seconds. Never blocks.
 
-        A read that starts now includes every write that finished more than this many seconds ago. The result is
-        infinite until the leader has first confirmed the local copy.
+        Such a read includes every write that finished more than this many seconds ago. The result is infinite until the
+        leader has first confirmed the copy.
         """
         self._caller.running_loop().check()
         return self._caller.view.age()
@@ -232,7 +257,6 @@ class ConfigMap(MutableMapping[str, Any]):
         self.put(key, value)
 
     def __delitem__(self, key: str) -> None:
-        misuse.check_deletion(key)
         if not self.delete(key):
             raise KeyError(key)
 
@@ -248,10 +272,9 @@ class ConfigMap(MutableMapping[str, Any]):
         """Set `key` to `value` and return the new revision.
 
         ephemeral: delete the key when this coordinator's session ends.
-        ttl: delete the key after at least this many seconds. A put without `ttl` clears an earlier TTL. On one host,
-            the time runs only while a process is using the group, so a key does not expire between two scripts. With
-            several members, it runs only while the group has a leader. On PostgreSQL and etcd, it also runs while no
-            process does. To enforce a deadline across such gaps, store it in the value, and compare it with the clock.
+        ttl: delete the key after at least this many seconds. A put without `ttl` clears an earlier TTL. With several
+            members, the time runs only while the group has a leader. On one machine, on PostgreSQL and on etcd, it also
+            runs while no process is using the group.
 
         An ephemeral key stays ephemeral if its owner writes it with a plain `put`. To make it an ordinary key, delete
         it and then put it again, in two separate writes. Any process may delete it, and the next writer can create it
@@ -287,7 +310,8 @@ class ConfigMap(MutableMapping[str, Any]):
     def delete_prefix(self, prefix: str, *, timeout: float | timedelta | None = None) -> int:
         """Atomically delete all keys that start with `prefix`, and return how many were deleted.
 
-        Raises ValueError for an empty prefix. If more than 10,000 keys match, raises QuotaExceeded and deletes nothing.
+        Raises ValueError for a prefix that also covers coord's own keys, such as "" or "co". If more than 10,000 keys
+        match, raises QuotaExceeded and deletes nothing.
         """
         return self._write(commands.delete_prefix, prefix_arguments(prefix), timeout)[2]
 
@@ -306,62 +330,83 @@ class ConfigMap(MutableMapping[str, Any]):
 
     @guesses.usage("config.update(key, lambda old: new)")
     def update(  # type: ignore[override]
-        self, key: str, fn: Callable[[Any], Updated], *, default: Any = None, timeout: float | timedelta | None = None
+        self,
+        key: str,
+        fn: Callable[[Any], Updated],
+        *,
+        default: Any = None,
+        ttl: float | timedelta | NoTtl | None = NO_TTL,
+        timeout: float | timedelta | None = None,
     ) -> Updated:
-        """Atomically set `key` to `fn(value)` and return the new value. `fn` receives `default` if the key is absent.
+        """Atomically set `key` to `fn(value)` and return the new value.
+
+        default: the value that `fn` receives if the key is absent. A list or dict is copied first.
+        ttl: delete the key this many seconds after this update, or never if None. Without the argument, the update of a
+            key that expires raises ValueError.
 
         `fn` is called again after a concurrent write, so it must have no side effects. Callers that update the same key
         wait in a queue, which prevents starvation. Raises Unavailable if other writers keep changing the key until the
-        timeout expires. `default` is not copied, so `fn` must not change it. The key loses its TTL.
+        timeout expires. Raises TypeError if `fn` changes a list or dict in place, and returns something else.
         """
-        commands.check_key(key)
+        put_arguments(key, None, False, None if isinstance(ttl, NoTtl) else ttl)  # validates the key and the TTL
         check_sync(fn, "update")
         self._caller.require_time(timeout)
-        timeout, loop = self._caller.await_start(timeout), self._caller.running_loop()
+        timeout, loop = self._await_start(timeout), self._caller.running_loop()
         deadline = self._caller.deadline(loop, timeout)
         queue = optional(Lock(self._caller, update_lock(key), fenced=True))
         try:
-            value = self._update(key, fn, default, queue, deadline)
+            value = self._update(key, fn, default, ttl, queue, deadline)
             abandon(queue)
         except BaseException:
             abandon(queue)
             raise
         return value
 
-    def _update(self, key: str, fn: Callable[[Any], Updated], default: Any, queue: Lock, deadline: float) -> Updated:
+    def _update(
+        self,
+        key: str,
+        fn: Callable[[Any], Updated],
+        default: Any,
+        ttl: float | timedelta | NoTtl | None,
+        queue: Lock,
+        deadline: float,
+    ) -> Updated:
         """Retry the update until it succeeds. The caller must release `queue`."""
         loop = self._caller.running_loop()
         update_lock: Hold | None = None
         if loop.clock() < self._contested.get(key, 0.0):
             update_lock = self._acquire_update_lock(queue, deadline)
-        entry = self.entry(key, linearizable=True, timeout=max(0.0, deadline - loop.clock()))
+        record = self._caller.config_as_of(True, max(0.0, deadline - loop.clock())).get(key)
         while True:
-            if entry is None:
-                value = misuse.call_update_with_default(fn, default, key)
-            else:
-                value = misuse.call_update(fn, entry.value, key)
-            revision = ABSENT if entry is None else entry.revision
+            if record is not None and record.expires_at and isinstance(ttl, NoTtl):
+                raise ValueError(
+                    f"Cannot update {key!r} without ttl=, because the key expires. Nothing was written. Pass ttl= to "
+                    "restart its time, or ttl=None to keep it permanently. For a rate limit, use one key for each "
+                    'period, as in update(f"logins/{user}/{minute}", ..., ttl=120).'
+                )
+            value = call_update(fn, own_copy(default) if record is None else decode_value(record.value), key)
+            revision = ABSENT if record is None else record.revision
             left = deadline - loop.clock()
             if left <= 0:
                 raise Unavailable(
                     f"Could not update {key!r} in time, because other writers kept changing it. Try again."
                 )
             try:
-                self.compare_and_set(key, value, revision=revision, timeout=left)
-                if entry is not None and entry.expires is not None:
-                    misuse.warn_about_permanent_key(key)
+                self.compare_and_set(
+                    key, value, revision=revision, ttl=None if isinstance(ttl, NoTtl) else ttl, timeout=left
+                )
                 return value
             except Conflict:
-                # A plain read sees the conflicting write, because it is never older than the last response.
-                entry = self._entry_by(key, deadline)
-                if entry is not None and entry.revision == revision:
+                # The local copy has the conflicting write, because it is never older than the last response.
+                record = self._local_record(key, deadline)
+                if record is not None and record.revision == revision:
                     raise  # no other write came first: the key belongs to another session
             if len(self._contested) >= _CONTESTED_KEYS_MAX:
                 self._contested.clear()
             self._contested[key] = loop.clock() + _CONTESTED_SECONDS
             if update_lock is None:
                 update_lock = self._acquire_update_lock(queue, deadline)
-                entry = self._entry_by(key, deadline)
+                record = self._local_record(key, deadline)
 
     def transaction(self, *, timeout: float | timedelta | None = None) -> Transaction:
         """Start a transaction, whose changes apply atomically at one revision: `with cfg.transaction() as t: ...`."""
@@ -374,8 +419,7 @@ class ConfigMap(MutableMapping[str, Any]):
         """
         if len(default) > 1:
             raise TypeError(f"pop expected at most 2 arguments, got {1 + len(default)}")
-        misuse.check_deletion(key)
-        while (entry := self.entry(key) or self.entry(key, linearizable=True)) is not None:
+        while (entry := self.entry(key, linearizable=True)) is not None:
             try:
                 self.delete(key, revision=entry.revision)
                 return entry.value
@@ -395,7 +439,7 @@ class ConfigMap(MutableMapping[str, Any]):
 
     def popitem(self) -> tuple[str, Any]:
         """Delete the first key and return it with its value. Raises KeyError if the map is empty."""
-        while keys := self.keys() or self.keys(linearizable=True):
+        while keys := self.keys(linearizable=True):
             try:
                 return keys[0], self.pop(keys[0])
             except KeyError:
@@ -426,9 +470,8 @@ class ConfigMap(MutableMapping[str, Any]):
         Unavailable instead of waiting, because later writes would otherwise overtake this one.
         """
         misuse.record_write(key)
-        return self._caller.propose_async(
-            commands.put, prepare_put(self._caller, key, value, ephemeral, ttl), timeout, self._revision_in
-        )
+        arguments = prepare_put(self._caller, key, value, ephemeral, ttl)
+        return self._caller.propose_async(commands.put, arguments, self._await_start(timeout), self._revision_in)
 
     def compare_and_set_async(
         self,
@@ -443,14 +486,15 @@ class ConfigMap(MutableMapping[str, Any]):
         """Start a `compare_and_set`, and return a future that resolves to the new revision."""
         arguments = (*prepare_put(self._caller, key, value, ephemeral, ttl), check_revision(revision))
         misuse.record_write(key)
-        return self._caller.propose_async(commands.put, arguments, timeout, self._revision_in)
+        return self._caller.propose_async(commands.put, arguments, self._await_start(timeout), self._revision_in)
 
     def delete_async(
         self, key: str, *, revision: int | None = None, timeout: float | timedelta | None = None
     ) -> Future[bool]:
         """Start a `delete`, and return a future that resolves to True if the key existed."""
         misuse.record_write(key)
-        return self._caller.propose_async(commands.delete, delete_arguments(key, revision), timeout, self._existed)
+        arguments = delete_arguments(key, revision)
+        return self._caller.propose_async(commands.delete, arguments, self._await_start(timeout), self._existed)
 
     # -- watching
 
@@ -466,13 +510,16 @@ class ConfigMap(MutableMapping[str, Any]):
         exact: bool = False,
         on_end: Callable[[CoordError | None], object] | None = None,
         retry: bool = False,
+        max_age: float | timedelta | None = None,
     ) -> Watch:
         """Watch the keys that start with `prefix`. Returns an iterator of events in revision order, without gaps.
 
         An up-to-date watch survives a restart or change of its member, even if its keys have not changed for a long
         time. Watches on other keys do not slow a write down.
 
-        initial: first report the existing keys as put events, then the changes.
+        initial: first report the existing keys as put events, then the changes. The call waits for current keys, as
+            `get` does.
+        max_age: accept existing keys that are this many seconds old. See `get`.
         conflate: if true, a slow reader gets only the latest change of each key. If the member had to catch up from a
             snapshot, the reader gets only the resulting differences. If false, the watch delivers every change, or
             raises `Compacted` if it cannot. That happens if the reader falls more than 10,000 events behind, or if its
@@ -515,49 +562,23 @@ class ConfigMap(MutableMapping[str, Any]):
         returns None. If the next event might have ended the loop soon, coord warns once per process that the code after
         the loop did not run. A function that catches the error causes no warning.
         """
+        options = WatchOptions(
+            prefix, from_revision, initial, conflate, in_seconds(timeout), exact, max_age, retry, self._is_own
+        )
         with suggesting_retry(self._caller):
-            return watch_keys(
-                self._caller,
-                prefix,
-                from_revision=from_revision,
-                initial=initial,
-                conflate=conflate,
-                timeout=in_seconds(timeout),
-                callback=callback,
-                exact=exact,
-                on_end=on_end,
-                retry=retry,
-            )
+            return watch_keys(self._caller, options, callback, on_end)
 
     # -- internal
 
-    def _chunks(
-        self, prefix: str, linearizable: bool, timeout: float | timedelta | None
-    ) -> Iterator[list[tuple[str, Any]]]:
-        """Yield the keys with `prefix` and their values in chunks, all at one revision.
+    def _omitted(self, prefix: str) -> tuple[str, ...]:
+        return () if self._is_own else omitted_under(prefix)
 
-        Decoding a million keys takes seconds, so the GIL is yielded between chunks.
-        """
-        reader = self._caller.config_as_of(linearizable, timeout)
-        if isinstance(reader, ConfigStore):
-            encoded = reader.values(prefix)
-        else:
-            records = reader.range(prefix)[1]
-            encoded = (
-                [(key, record.value) for key, record in records[start : start + STRIDE]]
-                for start in range(0, len(records), STRIDE)
-            )
-        done = 0
-        for chunk in encoded:
-            yield [(key, decode_value(value)) for key, value in chunk]
-            done += len(chunk)
-            if done >= STRIDE:
-                done = 0
-                yield_gil()
+    def _await_start(self, timeout: float | timedelta | None) -> float | None:
+        return self._caller.await_start(timeout) if self._is_own else self._caller.await_group(timeout)
 
-    def _entry_by(self, key: str, deadline: float) -> Entry | None:
-        """Return the entry of `key`, using a non-linearizable read. `deadline` determines the read's timeout."""
-        return self.entry(key, timeout=max(_REREAD_SECONDS, deadline - self._caller.running_loop().clock()))
+    def _local_record(self, key: str, deadline: float) -> KeyRecord | None:
+        timeout = max(_REREAD_SECONDS, deadline - self._caller.running_loop().clock())
+        return self._caller.config_as_of(False, timeout).get(key)
 
     def _acquire_update_lock(self, queue: Lock, deadline: float) -> Hold | None:
         """Acquire the lock that serializes updates of one key. Return None if it is not granted in time.
@@ -580,7 +601,7 @@ class ConfigMap(MutableMapping[str, Any]):
     ) -> tuple[int, int, int]:
         """Send a write, and return (OK, revision, keys changed)."""
         misuse.record_write(arguments[0])
-        reply: tuple[int, int, int] = self._caller.write(maker, arguments, timeout)
+        reply: tuple[int, int, int] = self._caller.write(maker, arguments, self._await_start(timeout))
         return reply if reply[0] == OK else outcome(reply, self._caller.view.config)
 
     def _revision_in(self, reply: Any) -> int:
@@ -588,6 +609,18 @@ class ConfigMap(MutableMapping[str, Any]):
 
     def _existed(self, reply: Any) -> bool:
         return bool(outcome(reply, self._caller.view.config)[2])
+
+
+def _read_as_given(
+    caller: Caller,
+    look: Callable[[ConfigReader], T],
+    subject: str | None,
+    linearizable: bool = False,
+    timeout: float | timedelta | None = None,
+    max_age: float | timedelta | None = None,
+    min_revision: int | None = None,
+) -> T:
+    return look(caller.config_as_of(linearizable, timeout, max_age, min_revision))
 
 
 def check_prefix(prefix: str | None) -> str:
@@ -603,6 +636,11 @@ def prefix_arguments(prefix: str) -> tuple[str]:
     if prefix == "":
         raise ValueError("an empty prefix would delete the whole group's config. Pass the prefix of your own keys.")
     commands.check_key(prefix)
+    if omitted_under(prefix):
+        raise ValueError(
+            f"The prefix {prefix!r} also covers coord's own keys under {OWN_PREFIX!r}, such as the records of finished "
+            "jobs. Nothing was deleted. Pass a longer prefix."
+        )
     misuse.check_glob(prefix)
     return (prefix,)
 

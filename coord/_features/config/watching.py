@@ -8,9 +8,11 @@ import weakref
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import Context
+from datetime import timedelta
 from functools import partial
 from numbers import Real
-from typing import Any, Protocol, cast
+from operator import attrgetter
+from typing import Any, NamedTuple, Protocol, cast
 
 from coord._client.loop import Loop
 from coord._client.view import GroupView
@@ -18,7 +20,12 @@ from coord._client.watches import Event, Watch, has_unread_changes
 from coord._consensus.machine import commands
 from coord._consensus.machine.records import KeyChange
 from coord._consensus.machine.values import decode_value
+from coord._durations import in_seconds
 from coord._features.calls.caller import Caller
+from coord._features.calls.config_writes import check_max_age
+from coord._features.calls.remote_view import RemoteView
+from coord._features.config import reads
+from coord._features.config.own_keys import omitted_under
 from coord._features.config.retrying import Retry, check_known_outage, starts_retries
 from coord._features.locks.leader_watches import Iteration
 from coord._features.usage import misuse
@@ -27,7 +34,7 @@ from coord._platform.callbacks import check_ignored, check_sync
 from coord._platform.logs import blocking_logger
 from coord._platform.strings import plain
 from coord._platform.threads import Dispatcher, RunningCallback, Task, Waitable, attempt
-from coord.errors import ClosedError, CoordError, ForkedError
+from coord.errors import ClosedError, CoordError, ForkedError, PermanentError, Unavailable
 
 #: Events that one watch's callback gets before the callbacks of other watches run.
 _EVENTS_PER_TASK = 100
@@ -49,6 +56,21 @@ class _Resumable(Protocol):
     def resume(self, watch: Watch, position: Any) -> None: ...
 
 
+class WatchOptions(NamedTuple):
+    """The arguments of `ConfigMap.watch` that determine the events."""
+
+    prefix: str
+    from_revision: int | None = None
+    initial: bool = True
+    conflate: bool = True
+    timeout: float | None = None
+    exact: bool = False
+    max_age: float | timedelta | None = None
+    retry: bool = False
+    #: coord's own watch, which starts from the local copy and reports all keys.
+    is_own: bool = False
+
+
 class _WatchSource:
     """Connects one watch to the current lifetime of its coordinator. The watch keeps this object alive."""
 
@@ -64,25 +86,13 @@ class _WatchSource:
         #: The event that the callback has not finished yet, and the thread that runs the callback.
         self._delivering: tuple[Event, int] | None = None
 
-    def open(
-        self,
-        prefix: str,
-        from_revision: int | None,
-        initial: bool,
-        conflate: bool,
-        timeout: float | None,
-        notify: Callable[[Watch], None] | None,
-        exact: bool,
-    ) -> Watch:
-        prefix = plain(prefix)
-        _check_arguments(prefix, from_revision, timeout, exact)
-        if not exact:
-            misuse.check_glob(prefix)
+    def open(self, options: WatchOptions, notify: Callable[[Watch], None] | None) -> Watch:
         watch = Watch(
-            prefix,
-            exact=exact,
-            conflate=conflate,
-            timeout=timeout,
+            plain(options.prefix),
+            exact=options.exact,
+            omits=() if options.is_own else omitted_under(options.prefix),
+            conflate=options.conflate,
+            timeout=options.timeout,
             decode=self._decode,
             notify=None if notify is None else lambda: notify(watch),
             on_close=self._unwatch,
@@ -90,7 +100,7 @@ class _WatchSource:
         )
         self._find = weakref.ref(watch)
         try:
-            self._view.watch(watch, from_revision, initial)
+            self._view.watch(watch, options.from_revision, options.initial)
         except BaseException:
             # The watch could otherwise still start later, without a reader.
             watch.close()
@@ -203,20 +213,16 @@ class _RetryingSource:
         self._callback = callback
         self._opened: Watch | None = None
 
-    def open(
-        self, prefix: str, from_revision: int | None, initial: bool, conflate: bool, timeout: float | None, exact: bool
-    ) -> Watch:
+    def open(self, options: WatchOptions) -> Watch:
         def attempt_open() -> Watch:
-            source = _WatchSource(self._caller, self._callback)
-            notify = partial(self._notify, source)
-            return source.open(prefix, from_revision, initial, conflate, timeout, notify, exact)
+            return _open(self._caller, options, self._callback, lambda source: partial(self._notify, source))[1]
 
-        self._retry = Retry(self._caller, describe_watch(prefix), attempt_open, self._on_open, self._end)
+        self._retry = Retry(self._caller, describe_watch(options.prefix), attempt_open, self._on_open, self._end)
         self._handle = Watch(
-            plain(prefix),
-            exact=exact,
-            conflate=conflate,
-            timeout=timeout,
+            plain(options.prefix),
+            exact=options.exact,
+            conflate=options.conflate,
+            timeout=options.timeout,
             decode=lambda event: event,
             notify=None,
             on_close=self._close,
@@ -268,59 +274,81 @@ def _has_backlog(dispatcher: Dispatcher, watch: Watch) -> bool:
     return dispatcher.has_backlog() or has_unread_changes(watch)
 
 
-def _check_arguments(prefix: object, from_revision: object, timeout: object, exact: bool) -> None:
+def _check_arguments(options: WatchOptions) -> None:
+    prefix, from_revision, timeout = plain(options.prefix), options.from_revision, options.timeout
     if not isinstance(prefix, str):
         raise TypeError(f"prefix={prefix!r} is invalid. Pass a str.")
     if from_revision is not None and (type(from_revision) is not int or not 1 <= from_revision <= commands.SIGNED_MAX):
         raise ValueError(f"from_revision={from_revision!r} is invalid. Pass a revision from 1 to 2**63 - 1.")
     if timeout is not None and (not isinstance(timeout, Real) or math.isnan(timeout)):
         raise ValueError(f"timeout={timeout!r} is invalid. Pass a number of seconds, or None for no limit.")
-    if exact:
+    if options.max_age is not None:
+        check_max_age(in_seconds(options.max_age, "max_age"))
+    if options.exact:
         commands.check_key(prefix)
 
 
-def check_retry(callback: object, prefix: str, from_revision: int | None, timeout: float | None, exact: bool) -> None:
+def check_retry(callback: object, options: WatchOptions) -> None:
     """Check the arguments of a watch with `retry=True`, because an outage would hide a mistake until its end."""
     if callback is None:
         raise ValueError("Cannot set retry=True without a callback. Pass a callback, or catch Unavailable.")
-    _check_arguments(plain(prefix), from_revision, timeout, exact)
+    _check_arguments(options)
 
 
 def describe_watch(prefix: str) -> str:
     return f"the watch on {prefix!r}"
 
 
-def open_watch(
+def await_current_keys(caller: Caller, options: WatchOptions) -> None:
+    """Wait until a watch that starts next gets current keys, or keys that are recent enough for `max_age`."""
+    if caller.has_started and isinstance(view := caller.view, RemoteView) and view.awaits_group:
+        return  # the keys arrive once the group has formed, and are all new
+    # The first attempt of a retried watch must return, even while a server is loading.
+    timeout = caller.default_timeout if options.retry or options.timeout is not None else None
+    reads.read(caller, attrgetter("revision"), None, timeout=timeout, max_age=options.max_age)
+
+
+def _open(
     caller: Caller,
-    prefix: str,
-    from_revision: int | None,
-    initial: bool,
-    conflate: bool,
-    timeout: float | None,
-    notify: Callable[[Watch], None] | None,
-    exact: bool = False,
-) -> Watch:
+    options: WatchOptions,
+    callback: Callable[[Event], object] | None,
+    notifier: Callable[[_WatchSource], Callable[[Watch], None] | None],
+) -> tuple[_WatchSource, Watch]:
+    _check_arguments(options)
+    if not options.exact:
+        misuse.check_glob(plain(options.prefix))
+    may_wait = options.timeout is None and not options.retry and not options.is_own
+    while True:
+        if may_wait:
+            caller.await_group(None)
+        caller.running_loop()
+        if options.initial and options.from_revision is None and not options.is_own:
+            await_current_keys(caller, options)
+        source = _WatchSource(caller, callback)
+        try:
+            return source, source.open(options, notifier(source))
+        except Unavailable as error:
+            if not may_wait or isinstance(error, PermanentError) or not caller.serving.calls_outlast_outage():
+                raise
+            reads.read(caller, attrgetter("revision"), None, linearizable=True)  # waits for the group
+
+
+def open_watch(caller: Caller, options: WatchOptions, notify: Callable[[Watch], None] | None) -> Watch:
     """Open a watch that the caller polls with `Watch.take`.
 
     notify: called on any thread when events are available, and not again until all are taken. It must not block.
     """
-    return _WatchSource(caller, None).open(prefix, from_revision, initial, conflate, timeout, notify, exact)
+    return _open(caller, options, None, lambda source: notify)[1]
 
 
 def watch_keys(
     caller: Caller,
-    prefix: str,
-    *,
-    from_revision: int | None = None,
-    initial: bool,
-    conflate: bool = True,
-    timeout: float | None = None,
+    options: WatchOptions,
     callback: Callable[[Event], object] | None,
-    exact: bool = False,
     on_end: Callable[[CoordError | None], object] | None = None,
-    retry: bool = False,
 ) -> Watch:
     """Implement `ConfigMap.watch`."""
+    prefix = options.prefix
     if callback is not None:
         check_sync(callback, "watch(callback=...)")
     if on_end is not None:
@@ -328,15 +356,13 @@ def watch_keys(
         if prefix:
             commands.check_key(prefix)  # a client never subscribes to an invalid prefix, so on_end would never run
     source: _WatchSource | _RetryingSource
-    if retry:
-        check_retry(callback, prefix, from_revision, timeout, exact)
+    if options.retry:
+        check_retry(callback, options)
         assert callback is not None
         source = _RetryingSource(caller, callback)
-        watch = source.open(prefix, from_revision, initial, conflate, timeout, exact)
+        watch = source.open(options)
     else:
-        source = _WatchSource(caller, callback)
-        notify = None if callback is None else source.deliver_soon
-        watch = source.open(prefix, from_revision, initial, conflate, timeout, notify, exact)
+        source, watch = _open(caller, options, callback, lambda new: None if callback is None else new.deliver_soon)
     if on_end is not None:
         pending = [on_end]
 

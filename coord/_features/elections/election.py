@@ -30,7 +30,7 @@ from coord._features.locks.hold import why_not_held
 from coord._features.locks.hold_state import state_of
 from coord._features.locks.leader_watches import warn_if_early
 from coord._features.locks.lock import check_delay, gate_notice
-from coord._features.running.enclosing import current_run, working_under
+from coord._features.running.enclosing import current_run, mark_block, working_under
 from coord._features.running.recording import record_leader_check, record_loss, record_loss_hook
 from coord._features.usage.arguments import FOREVER, check_name, check_number, check_ttl, timeout_seconds
 from coord._features.work_failures import record_raised
@@ -221,6 +221,7 @@ class Election:
             term = self._await_term(loop, left or 0.0)
             if term is None:
                 raise self._not_elected(seconds)
+            unmark = mark_block()
             try:
                 term.leadership.check()  # this process may have been paused since it was elected
                 yield term.leadership
@@ -231,6 +232,7 @@ class Election:
                 self._end_body(term, endings.LEAD, None)
             finally:
                 self._campaign.leave_body(term)
+                unmark()
 
     # ----------------------------------------------------------------------------------------------------------------
     # The current leader.

@@ -593,7 +593,7 @@ class Acquisition:
         return request.outcome == GRANTED
 
     def retries_start(self) -> bool:
-        return self.waits_forever and self._lock._caller.serving.locks_outlast_outage()
+        return self.waits_forever and self._lock._caller.serving.calls_outlast_outage()
 
     def _await_start(self, deadline: float) -> float | None:
         """Start a lazy or forked coordinator. Return the remaining seconds, or None if the lock has timed out."""

@@ -52,11 +52,12 @@ class Barrier:
         name = check_name(name, "barrier", NAME_BYTES_MAX)
         self.name = name
         self._caller = caller_of(coordinator)
-        self._config = ConfigMap(coordinator)
+        self._config = ConfigMap(self._caller)
         self._key = f"coord/barrier/{name}"
 
     def create(self, timeout: float | timedelta | None = None) -> bool:
         """Create the barrier, or return False if it already exists. Idempotent. See `ConfigMap.put` for errors."""
+        timeout = self._caller.await_group(timeout)
         config, maker = self._config, self._caller.name
         try:
             return config.compare_and_set(self._key, maker, revision=commands.ABSENT, timeout=timeout) > 0
@@ -68,7 +69,7 @@ class Barrier:
 
         Idempotent. See `ConfigMap.delete` for errors. A removed barrier leaves no keys behind.
         """
-        return self._config.delete(self._key, timeout=timeout)
+        return self._config.delete(self._key, timeout=self._caller.await_group(timeout))
 
     def wait(self, timeout: float | timedelta | None = DEFAULT_TIMEOUT) -> bool:
         """Wait up to `timeout` seconds for the barrier to be removed, and return whether it was.

@@ -27,20 +27,20 @@ class Counter:
         self.name = name
         self.default = default
         self._caller = caller_of(coordinator)
-        self._config = ConfigMap(coordinator)
+        self._config = ConfigMap(self)
         self._key = f"coord/counter/{name}"
 
     @property
     def value(self) -> int:
-        """The counter's value. It includes this coordinator's increments, but may miss recent ones by other processes.
+        """The counter's current value. This blocks and fails like `ConfigMap.get`."""
+        return self._read()
 
-        A member reads its local copy without blocking. A client queries a member.
+    def get(self, *, timeout: float | timedelta | None = None, max_age: float | timedelta | None = None) -> int:
+        """Return the current value. Unlike `value`, this waits for the whole timeout in an outage.
+
+        max_age: accept a value that is this many seconds old. See `ConfigMap.get`.
         """
-        return self._checked(self._config.get(self._key, self.default))
-
-    def get(self, *, timeout: float | timedelta | None = None) -> int:
-        """Return the value with a linearizable read. May block, and raises Unavailable without a quorum."""
-        return self._checked(self._config.get(self._key, self.default, linearizable=True, timeout=timeout))
+        return self._read(linearizable=max_age is None, timeout=timeout, max_age=max_age)
 
     def add(self, n: int = 1, *, timeout: float | timedelta | None = None) -> int:
         """Atomically add `n`, which may be negative, and return the sum.
@@ -65,6 +65,9 @@ class Counter:
     def __isub__(self, n: int) -> Counter:
         self.add(-n)
         return self
+
+    def _read(self, **consistency: Any) -> int:
+        return self._checked(self._config.get(self._key, self.default, **consistency))
 
     def _sum(self, value: Any, n: int) -> int:
         total = self._checked(value) + n

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from datetime import timedelta
+from operator import methodcaller
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, unquote
 
@@ -12,8 +13,8 @@ from coord._consensus.machine import commands
 from coord._consensus.machine.records import KeyChange, KeyRecord
 from coord._consensus.machine.values import Value, decode_value, encode_value
 from coord._features.calls.caller import Caller, CallerVar, HasCaller, caller_of
-from coord._features.config.config_map import ConfigMap
-from coord._features.config.watching import watch_keys
+from coord._features.config import reads
+from coord._features.config.watching import WatchOptions, await_current_keys, watch_keys
 from coord._features.recipes.reconciler import Command, Reconciler
 from coord._features.usage.arguments import NAME_BYTES_MAX, check_name
 from coord._platform.callbacks import check_ignored, check_sync
@@ -144,8 +145,8 @@ class Party:
     a `member` name, the child takes that name over when the process that holds it leaves. After a restart, call `join`
     again.
 
-    Reads are plain reads (see `ConfigMap`). A dead process stays listed until its session expires, and a partitioned
-    member sees no changes.
+    Reads are current, and block and fail like those of `ConfigMap`. A dead process stays listed until its session
+    expires.
     """
 
     def __init__(
@@ -164,7 +165,6 @@ class Party:
         self.name = name
         self._member = member
         self._caller = caller_of(coordinator)
-        self._config = ConfigMap(coordinator)
         self._prefix = f"coord/party/{name}/"
         self._value = encode_value(value)
 
@@ -179,7 +179,7 @@ class Party:
         party and member names are too long in combination, and QuotaExceeded at a limit. After an exception, this
         handle has not joined.
         """
-        timeout, loop = self._caller.await_start(timeout), self._caller.running_loop()
+        timeout, loop = self._caller.await_group(timeout), self._caller.running_loop()
         loop.check()
         if (size := len(self._key().encode())) > commands.KEY_BYTES_MAX:
             raise ConfigurationError(
@@ -221,21 +221,28 @@ class Party:
         rejoins."""
         return self._membership() is not None
 
-    def members(self, *, linearizable: bool = False, timeout: float | timedelta | None = None) -> dict[str, Any]:
+    def members(
+        self,
+        *,
+        linearizable: bool = False,
+        timeout: float | timedelta | None = None,
+        max_age: float | timedelta | None = None,
+    ) -> dict[str, Any]:
         """Return a dict of the party members' names and values, sorted by name and read at a single revision.
 
-        With `linearizable`, the result includes every change that finished before this call. The call may then block,
-        and raises Unavailable without a quorum.
+        See `ConfigMap.get` for the arguments.
         """
-        _, rows = self._caller.config_as_of(linearizable, timeout).range(self._prefix)
+        look = methodcaller("range", self._prefix)
+        _, rows = reads.read(self._caller, look, self._prefix, linearizable, timeout, max_age)
         return {member: decode_value(value) for member, value in self._present(rows)}
 
     def __contains__(self, member: object) -> bool:
         if not isinstance(member, str):
             return member in self.members()
         key = self._prefix + quote(member, safe="", errors="surrogatepass")
-        config = self._caller.config_as_of(False, None)
-        record = config.get(key) if len(key.encode()) <= commands.KEY_BYTES_MAX else None
+        if len(key.encode()) > commands.KEY_BYTES_MAX:
+            return False
+        record = reads.read(self._caller, methodcaller("get", key), key)
         return record is not None and bool(record.session)
 
     def __iter__(self) -> Iterator[str]:
@@ -245,11 +252,12 @@ class Party:
     def __len__(self) -> int:
         return len(self.members())
 
-    def watch(self, callback: Callable[[dict[str, Any]], object]) -> Watch:
+    def watch(self, callback: Callable[[dict[str, Any]], object], *, max_age: float | timedelta | None = None) -> Watch:
         """Call `callback(members)` on the callback thread, once now and then whenever the party changes.
 
         Changes that occur while the callback runs are combined into one call. Exceptions are logged and the watch
-        continues. Call `close` on the result to stop.
+        continues. Call `close` on the result to stop. The first call has the current members, unless you pass `max_age`
+        (see `ConfigMap.get`).
         """
         check_sync(callback, "party.watch")
         reported: list[tuple[str, bytes]] | None = None
@@ -269,7 +277,9 @@ class Party:
                 # Updated after the callback, so that a child forked during the callback gets this event again.
                 reported, read_at = present, revision
 
-        watch = watch_keys(self._caller, self._prefix, initial=False, callback=on_change)
+        options = WatchOptions(self._prefix, initial=False, max_age=max_age)
+        await_current_keys(self._caller, options)
+        watch = watch_keys(self._caller, options, on_change)
         # An event for the first report, which is due even if the party is empty.
         watch.begin_with(iter([KeyChange(PUT, self._prefix, None, 0, False)]))
         return watch

@@ -180,6 +180,22 @@ def is_inside_work() -> bool:
     return bool(enclosing_works())
 
 
+#: A marker for each `lead` block and `async with` block of a lock in this context. A marker is emptied at the end of
+#: its block, which may happen in another context.
+_blocks: ContextVar[tuple[list[None], ...]] = ContextVar("coord.blocks", default=())
+
+
+def mark_block() -> Callable[[], None]:
+    """Make `is_inside_block` true in this context and its later copies, until the returned function is called."""
+    marker = [None]
+    _blocks.set((*filter(None, _blocks.get()), marker))
+    return marker.clear
+
+
+def is_inside_block() -> bool:
+    return any(_blocks.get())
+
+
 def shortening_works() -> list[RunningWork]:
     """Return the functions whose loss may shorten the caller's waits, outermost first."""
     found: list[RunningWork] = []

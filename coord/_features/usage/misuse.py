@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import re
 import sys
-from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import AsyncContextDecorator, ContextDecorator, suppress
@@ -16,9 +15,8 @@ from inspect import isasyncgenfunction, isgenerator, isgeneratorfunction, ismeth
 from typing import Any, TypeVar
 from weakref import WeakValueDictionary
 
-from coord._platform.callbacks import check_result, name_of
+from coord._platform.callbacks import name_of
 from coord._platform.green_threads import is_gevent_patched
-from coord._platform.interrupts import ignoring
 from coord._platform.logs import Log
 from coord._platform.modules import imported
 from coord._platform.threads import LoopFuture
@@ -209,75 +207,11 @@ def check_blocking_wait(call: str, subject: str, remedy: str) -> None:
 # The config map.
 
 
-#: The latest defaults that an update's function has changed. Lists and dicts do not support weak references.
-_changed_defaults: deque[object] = deque(maxlen=16)
-
-
-def call_update_with_default(fn: Callable[[Any], T], default: object, key: str) -> T:
-    """Like `call_update`, for an absent key. The default is not copied, because programs recognize it with `is`."""
-    if any(default is changed for changed in _changed_defaults.copy()):
-        warn(
-            "changed default",
-            "The update of %r starts from a default that an earlier call of an update's function has changed. Return "
-            "the new value without changing the old one, as in `lambda items: [*items, item]`.",
-            key,
-        )
-    before = _contents(default)
-    try:
-        return call_update(fn, default, key)
-    finally:
-        if _contents(default) != before:
-            _changed_defaults.append(default)
-
-
-def call_update(fn: Callable[[Any], T], value: object, key: str) -> T:
-    """Return `fn(value)`, for an update of the key or register `key`."""
-    before = _contents(value)
-    result = check_result(fn(value), "update")
-    is_same_kind = isinstance(result, dict if isinstance(value, dict) else list | tuple)
-    if not is_same_kind and _contents(value) != before:
-        warn(
-            "in place",
-            "The update of %r stores %s, because its function changed its argument in place and returned something "
-            "else. Return the new value without changing the old one, as in `lambda items: [*items, item]`.",
-            key,
-            None if result is None else f"a value of type {type(result).__name__}",
-        )
-    return result
-
-
-def _contents(value: object) -> str | None:
-    """Return a text that changes with the contents of a list or dict, or None for other values."""
-    if isinstance(value, list | dict):
-        with ignoring(Exception):  # a default can contain any object, and a check must not fail the call
-            return repr(value)
-    return None
-
-
-def warn_about_permanent_key(key: str) -> None:
-    warn(
-        "lifetime",
-        "update() has removed the ttl of the key %r, so the key no longer expires. To choose its ttl, read its "
-        "entry(), and call compare_and_set(key, value, revision=entry.revision, ttl=...).",
-        key,
-    )
-
-
 def check_glob(prefix: str) -> None:
     if (prefix.endswith("*") or "/*" in prefix or prefix.startswith("*")) and not prefix.startswith(_OWN_KEYS):
         message = "The prefix %r is not a pattern, so its * matches only a literal *. Pass %s, and filter if necessary."
         start = prefix.partition("*")[0]
         warn("glob", message, prefix, repr(start) if start else "the common start of your keys")
-
-
-def check_deletion(key: object) -> None:
-    if isinstance(key, str) and key.startswith(_OWN_KEYS):
-        warn(
-            "own key",
-            "The key %r is being deleted, but the keys under coord/ are coord's own records. Finished jobs may run "
-            "again. Remove your keys with delete_prefix(prefix). To delete this key deliberately, call delete(key).",
-            key,
-        )
 
 
 class DirectWrites:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._consensus.machine.commands import HANDED_OVER
 from coord._consensus.wire.client_codec import ADDRESS_BYTES_MAX
 from coord._consensus.wire.client_messages import OTHER_GROUP, ROWS_MAX, Welcome
 from coord._member.joining import Joining
@@ -29,6 +30,8 @@ def welcome(replica: ReplicaState, joining: Joining, group_hash: int, state: str
         settings["ttl_max"] = min(own, replica.machine.locks.gate.ttl_max or own)
     if replica.machine.move.destination:
         settings["moved"] = 1
+    if replica.machine.move.stage == HANDED_OVER:
+        settings["handed_over"] = 1
     members = [] if state == OTHER_GROUP else members_of(replica, joining)
     return Welcome(
         *(group_hash, state, core.leader or "", core.term, members),

@@ -161,8 +161,8 @@ class Serving:
         is_worker = gunicorn.is_worker() or uwsgi.is_child_of_master() or self.evidence >= Evidence.REQUESTS
         return is_worker and server.handles_sigterm()
 
-    def locks_outlast_outage(self) -> bool:
-        """Return whether a lock without a timeout retries the start, because its error could halt a whole server.
+    def calls_outlast_outage(self) -> bool:
+        """Return whether a lock, read, write or watch without a timeout waits, because its error could halt a server.
 
         uvicorn ignores signals during a lifespan's startup, so a wait there needs gunicorn, which kills such a worker
         at shutdown. gunicorn's `--timeout` does not apply to a worker that is still starting.

@@ -1,0 +1,180 @@
+"""The application's reads of the config map, of counters and of parties. They are current unless they pass `max_age`.
+
+coord's own reads use `Caller.config_as_of` instead, and choose their consistency for each read.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from datetime import timedelta
+from typing import Any, TypeVar
+
+from coord._client.moved import moved
+from coord._client.view import ConfigReader
+from coord._features.calls.caller import Caller
+from coord._features.locks import blocks
+from coord._features.running.enclosing import is_inside_block, is_inside_work
+from coord._process.coordinators.lifecycle import State
+from coord.errors import PermanentError, TooStale, Unavailable
+
+T = TypeVar("T")
+_Seconds = float | timedelta | None
+
+_RUNNING = State.RUNNING
+#: Seconds between two checks of whether an outage has become known, while the group is down.
+_CHECK_SECONDS = 1.0
+
+
+def read(
+    caller: Caller,
+    look: Callable[[ConfigReader], T],
+    subject: str | None,
+    linearizable: bool = False,
+    timeout: _Seconds = None,
+    max_age: _Seconds = None,
+    min_revision: int | None = None,
+) -> T:
+    """Return the result of `look` for a reader that meets the arguments of `ConfigMap.get`.
+
+    look: may be called more than once.
+    subject: the key or prefix that `look` reads, or None if a client's cache must not answer.
+    """
+    is_plain = not linearizable and timeout is None and max_age is None and min_revision is None
+    if is_plain and caller.lifecycle.state is _RUNNING:
+        config = caller.config()
+        if (view := caller.view).is_sole_copy:
+            try:
+                found = look(config)
+                if view.is_sole_copy:  # another member may have answered
+                    return found
+            except Unavailable:
+                if not caller.serving.calls_outlast_outage():
+                    raise
+    attempts = Attempts(caller, subject, linearizable, timeout, max_age, min_revision)
+    while True:
+        try:
+            return _attempt(caller, look, subject, **attempts.arguments)
+        except (Unavailable, TooStale) as error:
+            attempts.continue_after(error)
+
+
+def _attempt(
+    caller: Caller,
+    look: Callable[[ConfigReader], T],
+    subject: str | None,
+    linearizable: bool,
+    timeout: _Seconds,
+    max_age: _Seconds,
+    min_revision: int | None,
+) -> T:
+    if timeout == math.inf and caller.is_deferred:
+        caller.lifecycle.outlast_outage(caller.serving.calls_outlast_outage)
+    timeout = caller.await_start(timeout)
+    caller.running_loop()
+    view = caller.view
+    is_sole = view.is_sole_copy
+    is_local = not linearizable and _may_use_copy(caller, subject, max_age)
+    found = look(caller.config_as_of(linearizable or not (is_local or is_sole), timeout, max_age, min_revision))
+    if is_sole and not (is_local or view.is_sole_copy):
+        found = look(caller.config_as_of(True, timeout, max_age, min_revision))  # another member may have answered
+    if view.has_moved and (to := view.destination()):
+        raise moved(to)
+    return found
+
+
+def _may_use_copy(caller: Caller, subject: str | None, max_age: _Seconds) -> bool:
+    view = caller.view
+    return (max_age is not None or (subject is not None and view.is_cached(subject))) and view.has_data()
+
+
+class Attempts:
+    """Divides a read without a timeout into attempts, so that it can end when an outage becomes known.
+
+    Threads and tasks use the same rules. The constructor raises Unavailable if an outage is already known.
+    """
+
+    def __init__(
+        self,
+        caller: Caller,
+        subject: str | None,
+        linearizable: bool,
+        timeout: _Seconds,
+        max_age: _Seconds,
+        min_revision: int | None,
+    ) -> None:
+        self._caller = caller
+        self._subject = subject
+        self._has_timeout = timeout is not None
+        self._deadline = -math.inf
+        self._attempt_ends_at = math.inf
+        if timeout is None and caller.is_deferred and caller.serving.calls_outlast_outage():
+            timeout = math.inf
+            max_age = max_age if max_age == math.inf else None
+        #: The keyword arguments of the next attempt, as for `ConfigMap.get`.
+        self.arguments: dict[str, Any] = {
+            "linearizable": linearizable,
+            "timeout": timeout,
+            "max_age": max_age,
+            "min_revision": min_revision,
+        }
+        if timeout is None and not linearizable and min_revision is None and not is_inside_work():
+            self._check_outage()
+            self._deadline = caller.clock() + caller.default_timeout
+            # A Raft member detects the loss of its leader within this time. A finite `max_age` limits its own wait.
+            if max_age is None:
+                self._limit(caller.options.election_timeout[1])
+
+    def continue_after(self, error: Unavailable | TooStale) -> None:
+        """Prepare the next attempt after one has raised `error`, or raise an error if the read has failed."""
+        caller = self._caller
+        if self._has_timeout or self.arguments["timeout"] == math.inf or isinstance(error, PermanentError):
+            raise error
+        if caller.serving.calls_outlast_outage():
+            self.arguments.update(timeout=math.inf, max_age=None)
+            return
+        if caller.clock() < self._attempt_ends_at:
+            raise error  # either more time would not help, or the attempt has had all the time
+        loop = caller.loop_with_engine
+        is_down = loop is not None and caller.view.is_down(True)
+        if caller.clock() < self._deadline:
+            self._check_outage()
+            self._limit(_CHECK_SECONDS if is_down and not _waits_like_write(caller) else math.inf)
+            return
+        if loop is None or not caller.has_started:
+            raise error
+        loop.local.own.outage.has_failed_read = is_down
+        raise caller.no_answer(True, None) from None
+
+    def _limit(self, seconds: float) -> None:
+        now = self._caller.clock()
+        seconds = self.arguments["timeout"] = max(0.001, min(seconds, self._deadline - now))
+        self._attempt_ends_at = now + 0.9 * seconds  # timeouts are rounded on their way
+
+    def _check_outage(self) -> None:
+        """Raise Unavailable if the group is known to be unavailable, unless the caller is of a kind that waits."""
+        caller = self._caller
+        if (loop := caller.loop_with_engine) is None or not loop.local.own.outage.is_known or not loop.running:
+            return
+        view, subject = caller.view, self._subject
+        if subject is not None and view.is_cached(subject) and view.has_data():
+            return
+        needs_quorum = not _may_use_copy(caller, subject, self.arguments["max_age"])
+        if view.is_down(needs_quorum) and not _waits_like_write(caller):
+            if isinstance(error := caller.no_answer(True, None), PermanentError):
+                raise error from None
+            remedy = "pass max_age= to accept an older value" if needs_quorum and view.has_data() else "retry later"
+            raise Unavailable(
+                f"Nothing was read, because the group is unavailable: {view.why_no_answer().rstrip('.')}. Pass a "
+                f"timeout to wait for the group, or {remedy}.",
+                leader=view.leader(),
+            ) from None
+
+
+def _waits_like_write(caller: Caller) -> bool:
+    """Return whether an early error would end a block that can outlast a short outage, or would halt a server."""
+    return (
+        is_inside_block()
+        or any(block.scope.is_current() for block in blocks.of_caller(caller))
+        or caller.serving.calls_outlast_outage()
+    )

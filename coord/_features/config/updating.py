@@ -1,0 +1,40 @@
+"""Calls the function of an `update`, of a key or of a register."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from copy import deepcopy
+from typing import Any, TypeVar
+
+from coord._platform.callbacks import check_result
+
+T = TypeVar("T")
+
+
+class NoTtl:
+    """The type of the default of `update(ttl=...)`, which must differ from None."""
+
+    def __repr__(self) -> str:
+        return "..."
+
+
+NO_TTL = NoTtl()
+
+
+def own_copy(default: Any) -> Any:
+    """Return a default that an update's function may change. Other objects keep their identity, as sentinels must."""
+    return deepcopy(default) if isinstance(default, list | dict) else default
+
+
+def call_update(fn: Callable[[Any], T], value: object, key: str) -> T:
+    """Return `fn(value)`. Raises TypeError if `fn` changes a list or dict in place, and returns something else."""
+    before = repr(value) if isinstance(value, list | dict) else None
+    result = check_result(fn(value), "update")
+    is_same_kind = isinstance(result, dict if isinstance(value, dict) else list | tuple)
+    if before is not None and not is_same_kind and repr(value) != before:
+        returned = None if result is None else f"a value of type {type(result).__name__}"
+        raise TypeError(
+            f"The function that updates {key!r} changed its argument in place, but returned {returned}. Nothing was "
+            "written. Return the new value, as in `lambda items: [*items, item]`."
+        )
+    return result

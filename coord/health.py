@@ -29,6 +29,7 @@ from coord._reporting.failure_rows import with_failures
 from coord._reporting.group_facts import GroupFacts
 from coord._reporting.member_problems import cannot_commit, why_no_commit
 from coord._reporting.problem_fields import problem_fields
+from coord._reporting.redaction import redacted_reason, redacted_report
 from coord.errors import CoordError, Unavailable
 from coord.transports.zeromq import ZeroMQTransport
 
@@ -105,15 +106,20 @@ class Health(ABC):
 
         `age` is the age of the report in seconds. `problem` explains why the report could not be refreshed.
         `problems` lists what needs attention in the group, worst first.
+
+        Unlike the `metrics=` port, the result contains error messages and the names of config keys.
         """
         return json.dumps(self._overview(PROBE_SECONDS))
 
-    def _report_with_tracebacks(self) -> str:
-        return json.dumps(self._overview(PROBE_SECONDS, tracebacks=True))
+    def _page_report(self, redact: bool) -> str:
+        """Return the content of `report.json`."""
+        return json.dumps(self._overview(PROBE_SECONDS, redact=redact, tracebacks=not redact))
 
-    def _overview(self, seconds: float, *, tracebacks: bool = False) -> dict[str, Any]:
+    def _overview(self, seconds: float, *, redact: bool = False, tracebacks: bool = False) -> dict[str, Any]:
         """Return the report with its problems. Waits up to `seconds` for the jobs."""
-        report, listing, problem = self._with_jobs(seconds)
+        report, listing, problem = self._with_jobs(seconds, redact)
+        if redact:
+            report = redacted_report(report)
         facts = replace(facts_in(report), stale=problem, unserved=self._caller.serving.unserved)
         if (loop := self._caller.loop) is not None:
             facts = replace(facts, failed_writes=loop.failed_writes.count)
@@ -123,32 +129,38 @@ class Health(ABC):
             facts = with_failures(facts, listing.failures, listing.now, tracebacks=tracebacks)
         return report | report_fields(facts) | problem_fields(facts)
 
-    def _jobs_report(self) -> str:
+    def _jobs_report(self, redact: bool) -> str:
         """Return the content of `jobs.json`."""
-        _, listing, problem = self._with_jobs(PROBE_SECONDS)
+        _, listing, problem = self._with_jobs(PROBE_SECONDS, redact)
         fields = json.dumps({**_freshness(listing, problem), "job_count": len(listing.jobs) if listing else 0})
         return f'{fields[:-1]}, "jobs": {listing.rows if listing else "[]"}}}'
 
-    def _job_report(self, name: str, tracebacks: bool) -> str | None:
+    def _job_report(self, name: str, redact: bool) -> str | None:
         """Return the content of `job.json`, or None if there is no such job. Raises Unavailable if that is unknown."""
-        _, listing, problem = self._with_jobs(PROBE_SECONDS)
+        _, listing, problem = self._with_jobs(PROBE_SECONDS, redact)
         if listing is None or (job := listing.jobs.get(name)) is None:
             if problem:
                 raise Unavailable(problem)
             return None
-        details = job_details(job, listing.now, tracebacks)
+        details = job_details(job, listing.now, tracebacks=not redact)
         return json.dumps({**job_row(name, job, listing.now), **_freshness(listing, problem), **details})
 
-    def _with_jobs(self, seconds: float) -> tuple[dict[str, Any], Listing | None, str]:
-        """Return the report, the latest listing of the jobs, and the reason why that listing is outdated or ""."""
+    def _with_jobs(self, seconds: float, redact: bool) -> tuple[dict[str, Any], Listing | None, str]:
+        """Return the report, the latest listing of the jobs, and the reason why that listing is outdated or "".
+
+        redact: return the listing and the reason for a viewer without a login.
+        """
         deadline, report, cache = clock() + seconds, self._cached_report(), JOB_CACHE.get(self._caller)
-        if report["problem"]:
-            return report, cache.listing, report["problem"]
-        try:
-            listing, failure = cache.get(self._caller, max(0.0, deadline - clock()))
-        except Unavailable as error:
-            listing, failure = cache.listing, str(error)
-        return report, listing, facts_in(report).why_outdated or failure
+        listing, problem = cache.listing, report["problem"]
+        if not problem:
+            try:
+                listing, failure = cache.get(self._caller, max(0.0, deadline - clock()))
+            except Unavailable as error:
+                failure = str(error)
+            problem = facts_in(report).why_outdated or failure
+        if redact:
+            return report, listing and listing.redacted, redacted_reason(problem)
+        return report, listing, problem
 
     def _cached_report(self) -> dict[str, Any]:
         problem, now = "", clock()

@@ -5,7 +5,9 @@
     /readyz         200 if the group is usable through this coordinator
     /leader         200 if this member is the Raft leader, which is unrelated to the application's elections
     /elected/NAME   200 if a process of this host leads the election NAME, for load balancers
-    /               the dashboard without actions or tracebacks; its data is in /report.json, /jobs.json and /job.json
+    /               the dashboard without actions; its data is in /report.json, /jobs.json and /job.json
+
+There is no login, so the endpoints show only the type of an application's exception, and no config keys.
 
 A failed check returns 503 with the reason. Mount the endpoints as an app in an existing server (`wsgi`, `asgi`), or let
 the node start a small built-in server with `coord.Node(..., metrics=9464)`.
@@ -31,6 +33,7 @@ from prometheus_client import CollectorRegistry, make_wsgi_app
 
 from coord._platform import sigpipe
 from coord._platform.sockets import bind_exclusively
+from coord._reporting.redaction import redacted_reason
 from coord.metrics.collector import GLOBAL
 from coord.metrics.pages import AsgiApp as AsgiApp
 from coord.metrics.pages import (
@@ -137,13 +140,13 @@ def _answer(health: Health, environ: dict[str, Any]) -> Response:
         return _check_response(health._elected(election))
     if path == "/session.json":
         return json_response(200, '{"actions": false, "token": ""}')
-    return answer_page(health, environ, tracebacks=False) or text_response(
+    return answer_page(health, environ, redact=True) or text_response(
         404, f"Not found. Available paths: /, /metrics, /report.json, /jobs.json, {', '.join(_CHECKS)}, {_ELECTED}NAME"
     )
 
 
 def _check_response(why_not: str) -> Response:
-    return text_response(503, why_not) if why_not else text_response(200, "ok")
+    return text_response(503, redacted_reason(why_not)) if why_not else text_response(200, "ok")
 
 
 class _Metrics:

@@ -44,10 +44,9 @@ _POLICY = (
 class Reports(Protocol):
     """The part of `coord.health.Health` that supplies the page's data."""
 
-    def report(self) -> str: ...
-    def _report_with_tracebacks(self) -> str: ...
-    def _jobs_report(self) -> str: ...
-    def _job_report(self, name: str, tracebacks: bool) -> str | None: ...
+    def _page_report(self, redact: bool) -> str: ...
+    def _jobs_report(self, redact: bool) -> str: ...
+    def _job_report(self, name: str, redact: bool) -> str | None: ...
 
 
 class Response(NamedTuple):
@@ -56,8 +55,11 @@ class Response(NamedTuple):
     body: bytes
 
 
-def answer_page(health: Reports, environ: Mapping[str, Any], *, tracebacks: bool) -> Response | None:
-    """Return the response to a GET request for the page or its data, or None for any other path."""
+def answer_page(health: Reports, environ: Mapping[str, Any], *, redact: bool) -> Response | None:
+    """Return the response to a GET request for the page or its data, or None for any other path.
+
+    redact: the viewer has not logged in, so omit error messages, tracebacks and config keys.
+    """
     path, mount = environ.get("PATH_INFO", ""), environ.get("SCRIPT_NAME", "").rpartition("/")[2]
     if not path and mount:
         # The location is relative, because a proxy may have removed a prefix.
@@ -69,16 +71,16 @@ def answer_page(health: Reports, environ: Mapping[str, Any], *, tracebacks: bool
         headers = ("Content-Security-Policy", _POLICY), ("X-Frame-Options", "SAMEORIGIN")
         return _response(200, f"{kind}; charset=utf-8", _read(name), *headers)
     if path == "/report.json":
-        return json_response(200, health._report_with_tracebacks() if tracebacks else health.report())
+        return json_response(200, health._page_report(redact))
     if path == "/jobs.json":
-        return json_response(200, health._jobs_report())
+        return json_response(200, health._jobs_report(redact))
     if path != "/job.json":
         return None
     names = query.get("name", [])
     if len(names) != 1:
         return message(400, "The job's name is missing or repeated. Request job.json?name=NAME.")
     try:
-        job = health._job_report(names[0], tracebacks)
+        job = health._job_report(names[0], redact)
     except Unavailable as error:
         return message(503, str(error))
     return message(404, f"There is no job {names[0]!r:.300}.") if job is None else json_response(200, job)

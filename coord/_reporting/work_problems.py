@@ -128,7 +128,7 @@ def _is_being_planned(shards: ShardSetRow, elections: Rows[LockRow] | None) -> b
 def _of_failure(failure: FailureRow) -> Problem:
     remedy = "That worker's log has the traceback."
     if failure["kind"] == "shard":
-        what = f"Its function failed, most recently for item {failure['item']}"
+        what = "Its function failed, most recently" + (f" for item {failure['item']}" if failure["item"] else "")
     elif failure.get("raised"):
         what = f"Its leader failed {failure['failures']} times, most recently"
         remedy = "The dashboard has the traceback. The exception went to the caller of `run` or `lead`."

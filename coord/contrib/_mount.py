@@ -124,7 +124,7 @@ class Mount:
         if path.endswith(".json"):
             with suppress(CoordError):  # the response has the reason
                 caller_of(self._here).await_start(_START_SECONDS)
-        return answer_page(self._current_health(), environ, tracebacks=True) or _NOT_FOUND
+        return answer_page(self._current_health(), environ, redact=False) or _NOT_FOUND
 
     def _current_health(self) -> Health:
         # The object caches the report. `coord.testing.in_memory` replaces the backend.

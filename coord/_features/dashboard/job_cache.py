@@ -7,6 +7,7 @@ import math
 import threading
 import time
 from collections.abc import Sequence
+from copy import copy
 from functools import cached_property
 
 from coord._features.calls.caller import Caller, CallerVar
@@ -24,6 +25,7 @@ from coord._records.work import Work
 from coord._records.work_failure import WorkFailure
 from coord._reporting.failure_rows import read_cancelled_runs, read_failures
 from coord._reporting.job_status import JobStatus, state_of
+from coord._reporting.redaction import redacted_cancelled_run, redacted_failure, redacted_job
 from coord.errors import CoordError
 
 _log = Log("coord.dashboard")
@@ -51,14 +53,28 @@ class Listing:
         self.jobs, self.read_at, self.now = jobs, read_at, timestamp()
         self.failures = failures
         self.cancelled_runs = cancelled_runs
+        names = sorted(jobs, key=lambda name: STATES.index(state_of(jobs[name])))[:_ROWS_MAX]
+        # Encoding the whole array in one call would hold the GIL.
+        self._rows = {name: self._encode(name) for name in names}
 
-    @cached_property
+    @property
     def rows(self) -> str:
         """The rows of the jobs as a JSON array, worst first."""
-        names = sorted(self.jobs, key=lambda name: STATES.index(state_of(self.jobs[name])))[:_ROWS_MAX]
-        # Encoding the whole array in one call would hold the GIL.
-        rows = (json.dumps(job_row(name, self.jobs[name], self.now), separators=(",", ":")) for name in names)
-        return f"[{','.join(rows)}]"
+        return f"[{','.join(self._rows.values())}]"
+
+    @cached_property
+    def redacted(self) -> Listing:
+        """The listing for viewers without a login."""
+        shown = copy(self)
+        shown.jobs = {name: redacted_job(job) for name, job in self.jobs.items()}
+        shown.failures = {work: redacted_failure(failure) for work, failure in self.failures.items()}
+        shown.cancelled_runs = [redacted_cancelled_run(run) for run in self.cancelled_runs]
+        changed = (name for name in self._rows if shown.jobs[name] is not self.jobs[name])
+        shown._rows = self._rows | {name: shown._encode(name) for name in changed}
+        return shown
+
+    def _encode(self, name: str) -> str:
+        return json.dumps(job_row(name, self.jobs[name], self.now), separators=(",", ":"))
 
 
 class JobCache:
@@ -98,7 +114,7 @@ class JobCache:
             jobs = self._history.list_jobs(source)
             config = caller.config_as_of(False, _REQUEST_SECONDS)
             listing = Listing(jobs, read_failures(config), started_at, read_cancelled_runs(config))
-            listing.rows  # noqa: B018 (encode the rows on this thread, and count the time)
+            listing.redacted  # noqa: B018 (do this work on this thread, and count the time)
             self.listing, self._failure = listing, ""
         except CoordError as error:
             self._failure = str(error)

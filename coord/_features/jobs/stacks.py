@@ -64,7 +64,8 @@ def _frames_of(thread: int, coroutine: object) -> _Frames:
 def describe(error: BaseException) -> str:
     """Return the type and the message of `error`. That is its repr, unless the repr is too long or has no message.
 
-    The repr of an OSError omits its filenames, so they are added as the constructor takes them.
+    The repr of an OSError omits its filenames, so they are added as the constructor takes them. The result always
+    starts with the type, which is the only part that `coord._reporting.redaction` keeps.
     """
     with ignoring(Exception):  # both methods may be the application's
         text = repr(error)
@@ -72,6 +73,8 @@ def describe(error: BaseException) -> str:
             names = (error.filename,) if error.filename2 is None else (error.filename, None, error.filename2)
             if error.filename not in error.args[2:]:
                 text = f"{type(error).__name__}({', '.join(map(repr, error.args + names))})"
+        if not text.startswith(f"{type(error).__name__}("):
+            text = f"{type(error).__name__}: {text}"
         if len(text) <= ERROR_LENGTH_MAX and (error.args or not str(error)):
             return without_passwords(text)
         return without_passwords(f"{type(error).__name__}: {error}")

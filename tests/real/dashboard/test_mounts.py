@@ -90,7 +90,7 @@ def test_async_hooks_record_their_failures(here):
 
     assert ["in crash" in failure["traceback"] for failure in asyncio.run(main())["failures"]] == [True, True]
     assert "secret" not in str(here.config.items("coord/failures/"))
-    assert "Traceback" not in here.health().report(), "the metrics port has no authentication"
+    assert "Traceback" not in here.health().report()
 
 
 def test_dispatcher_middleware(here):

@@ -156,7 +156,7 @@ def test_the_read_only_port_has_no_tracebacks_or_actions(here):
     viewer.await_problems(("failing", "job"))
     for path in "/report.json", "/jobs.json", "/job.json?name=job":
         text = viewer.client.get(path).text
-        assert "the disk is full" in text and "raise OSError" not in text and "a secret" not in text
+        assert "OSError" in text and "the disk is full" not in text and "a secret" not in text
     assert viewer.get("session.json")["actions"] is False
     assert viewer.act("pause", "job").status_code == 405
     assert "frame-ancestors 'self'" in viewer.client.get("/").headers["Content-Security-Policy"]

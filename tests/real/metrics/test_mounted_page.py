@@ -273,8 +273,8 @@ def test_a_reply_waits_for_a_brief_hold_of_the_lock(app, here, monkeypatch):
         holds.append(here.lock("once:export").acquire(timeout=MAX_WAIT))
         return reply
 
-    def load_and_release(health):
-        is_held, report = bool(holds), load(health)
+    def load_and_release(health, redact):
+        is_held, report = bool(holds), load(health, redact)
         if is_held and '"running_on":"web-1"' in report:
             holds.pop().release()
         return report

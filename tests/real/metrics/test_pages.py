@@ -20,6 +20,7 @@ from prometheus_client import CollectorRegistry, Gauge, make_wsgi_app
 
 import coord
 from coord import health
+from coord._features.calls.caller import caller_of
 from coord.metrics import http
 from real.opening.fixtures import SMALL, Opener, directory, opened
 from support.node_group import Group
@@ -96,16 +97,27 @@ def test_probes_reflect_the_state_of_the_group() -> None:
             assert probe(client, "/livez") == (200, "ok\n")
 
 
-def test_the_report_lists_locks_elections_and_keys_but_no_values(single_node: coord.Node) -> None:
+def test_the_report_lists_locks_and_elections_but_no_keys_or_values(single_node: coord.Node) -> None:
     with single_node.lock("nightly"), single_node.election("boss").lead(MAX_WAIT):
-        single_node.config["k"] = "never shown"
+        single_node.config["never shown"] = "never shown"
         status, text = probe(single_node, "/report.json")
     report = json.loads(text)
     assert (status, report["group"], report["leader"], report["problem"]) == (200, "coord", "a", "")
     assert [(lock["name"], lock["holders"][0]["owner"]) for lock in report["locks"]] == [("nightly", "a")]
     assert [election["name"] for election in report["elections"]] == ["boss"]
-    assert [row["key"] for row in report["keys"]] == ["k"]
-    assert "never shown" not in text
+    assert "keys" not in report and "never shown" not in text
+
+
+def test_an_internal_error_shows_only_its_type(single_node: coord.Node) -> None:
+    def fail() -> Any:
+        raise KeyError("never shown")
+
+    loop = caller_of(single_node).running_loop()
+    loop.post(lambda: loop.background(fail))
+    until(lambda: "never shown" in single_node.health().alive(), "the background thread stops")
+    for path in ("/livez", "/readyz", "/leader", "/elected/boss", "/report.json", "/jobs.json"):
+        text = probe(single_node, path)[1]
+        assert "Please report this bug: KeyError" in text and "never shown" not in text, path
 
 
 def test_the_server_serves_known_paths_and_rejects_others(single_node: coord.Node, port: int) -> None:

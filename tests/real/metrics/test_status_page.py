@@ -123,12 +123,7 @@ def test_a_follower_shows_the_work_of_the_group(site):
 def check_a_healthy_group(page):
     page.until(lambda: page.fact("Healthy members") == "3 of 3" and page.text("#problems h2") == "✓ No problems")
     assert page.text("#title") == "shop"
-    assert [name for name in page.sections() if name not in ("sessions", "keys")] == [
-        "problems",
-        "consensus",
-        "members",
-        "history",
-    ]
+    assert [name for name in page.sections() if name != "sessions"] == ["problems", "consensus", "members", "history"]
 
 
 def check_jobs(page, first, second):
@@ -151,7 +146,9 @@ def check_jobs(page, first, second):
     page.click("#problems a")
     assert (page.focused().text, page.focused().get_attribute("aria-expanded")) == ("reports/nightly", "true")
     page.until(lambda: page.texts(".attempt .badge") == ["Failed", "Failed", "Succeeded"])
-    assert all(text in page.texts(".attempt")[0] for text in (repr(refused), "attempt 2", "2026-12-20", second.name))
+    assert all(text in page.texts(".attempt")[0] for text in ("attempt 2", "2026-12-20", second.name))
+    assert page.texts(".attempt .error") == ["ConnectionRefusedError"] * 2
+    assert "smtp.example.com" not in page.text("body")
     page.until(lambda: (page.fact("Last success"), page.fact("Failures in a row")) == ("30 h ago", "2"))
     assert not page.texts(".panel :is(button, form, pre)"), "the port has no actions and no tracebacks"
     assert "read-only" in page.text("#seen")
@@ -194,7 +191,7 @@ def check_shards(page, worker):
     worker.config[f"coord/shards/{HOSTILE}/plan"] = {"layout": 5, "excess": 0}
     worker.config["tenants/1"] = worker.config["tenants/2"] = True
     worker.shards("2-sync", prefix="tenants/").on_assigned(lambda shard: shard.stopping.wait())
-    expected = [[HOSTILE, "5", "5", "0", "none"], ["2-sync", "2 under tenants/", "0", "0", f"{worker.name} (2)"]]
+    expected = [[HOSTILE, "5", "5", "0", "none"], ["2-sync", "2", "0", "0", f"{worker.name} (2)"]]
     page.until(lambda: page.rows("shards") == expected, "the page shows both sets, the unowned one first")
     assert "locks" not in page.sections()
     check_the_link_of_a_problem(page, HOSTILE)

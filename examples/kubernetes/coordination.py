@@ -1,4 +1,4 @@
-"""The coordinator. COORD_* environment variables select the deployment, and without them it runs on one machine."""
+"""The coordinator. The manifest's COORD_* variables select the deployment. `data_dir` is only for development."""
 
 import logging
 

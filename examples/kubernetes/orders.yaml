@@ -1,3 +1,6 @@
+# The group's data exists only in the running pods, and is lost with them. If it must survive, use PostgreSQL or a
+# StatefulSet instead. See docs/operations/kubernetes.md.
+
 # Pods find each other through this Service. It must list every running pod, ready or not.
 apiVersion: v1
 kind: Service
@@ -48,7 +51,6 @@ spec:
             - {name: COORD_SEEDS, value: "dns+tcp://orders-coord:7400"}  # the headless Service
             - {name: COORD_VOTERS, value: "3"}
             - {name: COORD_EXPECT, value: "1"}  # a rollout starts one pod at a time, so the first must bootstrap the group
-            - {name: COORD_ON_MAJORITY_LOST, value: recover}  # prefer losing the latest writes to waiting for an operator
             - {name: COORD_METRICS, value: "0.0.0.0:9464"}
             - {name: COORD_SECRET, valueFrom: {secretKeyRef: {name: orders, key: coord}}}
           ports: [{containerPort: 8000}, {containerPort: 7400}, {containerPort: 9464}]

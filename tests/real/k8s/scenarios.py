@@ -166,6 +166,9 @@ def killed_node(application: Application, load: Load) -> None:
 
 def lost_majority(application: Application, load: Load) -> None:
     """Cut the power of two nodes. The last pod must stay ready, and recover the group."""
+    application.kubectl("set env deployment/orders COORD_ON_MAJORITY_LOST=recover")
+    application.await_rollout()
+    application.settle()
     _spread(application)
     leader = application.leader().node
     _lose_nodes(application, load, [leader, next(node for node in application.cluster.nodes if node != leader)])

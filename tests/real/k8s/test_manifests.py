@@ -12,7 +12,7 @@ pytest.importorskip("yaml")
 from coord._process import stop_limits
 from real.k8s import guide, isolation
 from real.k8s.guide import BUDGET, CONTAINER, DEPLOYMENT, EXAMPLE, HEADLESS, POD, REPORT_SECONDS, WEB, variables_of
-from support.pages import inline
+from support.pages import PAGES, inline
 
 
 def test_the_manifests_match_the_application_and_the_harness() -> None:
@@ -66,6 +66,13 @@ def test_only_the_startup_probe_depends_on_the_group() -> None:
     for container in (CONTAINER, guide.STATEFUL_CONTAINER):
         assert [name for name, value in container.items() if "/readyz" in str(value)] == ["startupProbe"]
         assert container["resources"]["requests"]["cpu"]
+
+
+def test_no_printed_recipe_recovers_automatically() -> None:
+    """A recovery loses acknowledged writes."""
+    recipes = [block for page in PAGES.values() for block in page.read_text(encoding="utf-8").split("```")[1::2]]
+    for recipe in [*recipes, (EXAMPLE / "orders.yaml").read_text()]:
+        assert not re.search(r"(?i)on.majority.lost\W+(value\W+)?recover", recipe), recipe
 
 
 def test_the_harness_reports_a_changed_kernel_setting() -> None:

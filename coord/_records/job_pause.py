@@ -81,7 +81,7 @@ def paused_job(path: str) -> str:
 def read_pause(path: str, value: object, host: str | None = None) -> Pause | None:
     """Return the pause that is stored at the config key `path`, or None if the key has no valid pause.
 
-    `host` is the name of the member on the reader's machine, if any. TTLs are paused while no member is running, so
+    `host` is the name of the member on the reader's machine, if any. TTLs can pause while no member is running, so
     the machine of a single-member group also measures its own pauses with its clock.
     """
     if not (isinstance(value, dict) and is_pause_path(path)) or (since := number_in(value.get("since"))) is None:

@@ -1,7 +1,8 @@
 """Cluster time, the only clock available to the replicated state.
 
 Leaders record it in the log, so all members have the same time at a given log index. It never decreases, and it pauses
-while there is no leader. It is not a wall clock, so only differences between times are meaningful.
+while there is no leader, unless the group has only one voter (see `coord._member.downtime`). It is not a wall clock, so
+only differences between times are meaningful.
 """
 
 from __future__ import annotations

@@ -259,6 +259,10 @@ class Core(RaftState):
         if (sender, term) == (self.leader, self.term) and self.leading is None:
             self.clock_base = max(self.clock_base, time)
 
+    def resume_clock(self, time: int) -> None:
+        """Set the cluster time from which this member continues when it first leads, unless its log ends later."""
+        self.clock_base = time
+
     def schedule_heartbeat(self, at: float) -> None:
         """Move the leader's next heartbeat. Only a leader without followers may postpone it."""
         assert self.leading is not None

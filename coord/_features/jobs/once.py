@@ -180,8 +180,8 @@ class Job(Protocol[JobResult, JobParameters]):
         raises the errors of `ConfigMap.put`.
 
         The duration is measured like the `ttl` of `ConfigMap.put`. An outage of a group of members therefore extends
-        it, unless you paused the job on the machine of a single-member group. On PostgreSQL and etcd, the time also
-        runs while no process is running.
+        it, unless you paused the job on the machine of a single-member group. On one machine, PostgreSQL and etcd,
+        the time also runs while no process is running.
         """
         ...
 

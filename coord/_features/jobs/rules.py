@@ -371,8 +371,8 @@ def has_expired(period: Period, entry: Entry, host: str, now: float) -> bool:
 def _has_lapsed(period: Period, record: RunRecord, now: float) -> bool:
     """Return whether a superseded record is past its retention time (`keep`).
 
-    This matters when the record's period key is used again. Such a record may still exist, because its TTL pauses while
-    no member is running. Also, if all of the job's keys recur, no new run starts that would delete the record.
+    This matters when the record's period key is used again. Such a record may still exist, because its TTL can pause
+    while no member is running. Also, if all of the job's keys recur, no new run starts that would delete the record.
     """
     keep = record.keep or period.ttl
     return record.was_absent and now - record.last_change >= keep
@@ -381,8 +381,8 @@ def _has_lapsed(period: Period, record: RunRecord, now: float) -> bool:
 def _is_in_retry_delay(period: Period, read: Read, record: RunRecord, host: str | None, now: float) -> bool:
     """Return whether a failed run is still in its retry delay.
 
-    The delay ends when its key expires, regardless of wall clocks. That TTL pauses while no member is running, so the
-    host that recorded the failure also measures the delay with its own clock.
+    The delay ends when its key expires, regardless of wall clocks. That TTL can pause while no member is running, so
+    the host that recorded the failure also measures the delay with its own clock.
     """
     ended = record.ended
     retry = record.retry_or(period.retry)

@@ -68,6 +68,7 @@ WALL_CLOCKS = {"time.time", "time.time_ns", "datetime.now", "datetime.datetime.n
 WALL_CLOCK_USERS = {
     "coord/_client/loop.py": "when the node was started, shown to people",
     "coord/_platform/process_locks.py": "the boot time, where a mismatch only means waiting for a lease",
+    "coord/_member/downtime.py": "how long a sole member was stopped across a reboot, unless a lock depends on it",
     "coord/_member/epoch.py": "the epoch of a new group",
     "coord/_backends/start_error.py": "when a start failed, shown to people",
     "coord/_backends/backup/new_group.py": "when a restored directory was recovered",

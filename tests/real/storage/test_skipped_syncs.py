@@ -12,7 +12,6 @@ import threading
 import pytest
 
 import coord
-from coord._backends import gate_deadline
 from coord._backends.host import attach_address
 from coord._backends.member import take_commands_at
 from coord._consensus.storage import disk, liveness
@@ -22,8 +21,8 @@ from coord._consensus.storage.unsynced import MARKER
 from coord._features import unserved
 from coord._features.calls.caller import caller_of
 from coord._platform import containers, lock_files, logs
-from coord._platform.clock import clock
 from coord.transports.address import parse_bind
+from support.downtime import age_record
 from support.waiting import MAX_WAIT, until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="platform: only Linux skips syncs")
@@ -140,7 +139,7 @@ def test_an_unused_handle_adds_no_file_before_the_member_starts(tmp_path, monkey
         caller_of(unused).serving.ask_group()
 
 
-def test_the_wait_after_a_reboot_also_passes_between_short_scripts(tmp_path, monkeypatch):
+def test_the_wait_after_a_reboot_also_passes_between_short_scripts(tmp_path):
     data = tmp_path / "data"
     with make_node(data, session_ttl=60, session_grace=120) as node:
         token = take_locks(node)
@@ -150,11 +149,11 @@ def test_the_wait_after_a_reboot_also_passes_between_short_scripts(tmp_path, mon
             hold = node.lock("x").acquire(blocking=False)
             return hold.token if hold else 0
 
-    for reboot in (1, 2):
+    for _ in range(2):
         (data / MARKER).write_text("another-boot 0")
         assert not try_lock()
         assert not try_lock()
-        monkeypatch.setattr(gate_deadline, "clock", lambda passed=121 * reboot: clock() + passed)
+        age_record(data, 121)
         # Tokens that jumped ahead of the clock would fall at the next restore.
         assert token < try_lock() < token + 10_000
 

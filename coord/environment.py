@@ -12,6 +12,7 @@ from typing import Any, Literal, cast
 import coord.peer_list as peer_list
 from coord._backends.client import ClientBackend, process_name
 from coord._backends.postgres.address import parse
+from coord._backends.second_group import guard_of
 from coord._backends.settings import Settings, merge, read
 from coord._backends.shared import MODES, SharedBackend, check_mode
 from coord._backends.stores import store_of
@@ -24,6 +25,7 @@ from coord._platform import setting_warnings, variables
 from coord._platform.callbacks import check_sync
 from coord._platform.logs import Log, warn_in_test
 from coord._platform.paths import expand_path
+from coord._platform.setting_warnings import Mistake
 from coord._platform.strings import plain
 from coord._process import frameworks, shutdown
 from coord._process.coordinators.serving import Serving
@@ -116,10 +118,13 @@ def from_env(
     With the mode "process" and under gevent, the helper is a child of the worker, so a loop that calls `os.wait()`
     until no children remain hangs. With "auto", `os.wait()` may return the PID of the shell that starts the helper.
 
-    Raises ConfigurationError for an invalid or contradictory setting. The message names the variable. Logs a warning
-    for a setting that seems to leave this machine alone by accident, and for a variable that is set after this call.
+    Raises ConfigurationError for an invalid or contradictory setting. The message names the variable.
+
+    The start raises ConfigurationError if this machine seems to be alone by accident, for example because
+    COORD_ENDPOINTS is empty, misspelled or set after this call, or on a platform that scales containers. Tests only
+    log a warning, and COORD_SINGLE_MACHINE=1 declares that one machine is intended. See docs/reference/settings.md.
     """
-    setting_warnings.log(setting_warnings.misspellings().values())
+    setting_warnings.log(setting_warnings.misspellings())
     options = options_or_default(options)
     check_mode(mode)
     if healthcheck is not None:
@@ -143,15 +148,16 @@ def from_env(
     given = {setting: plain(value) for setting, value in defaults.items() if value is not None}
     with _reporting_unprocessed_values(given):
         variables.switch("single_machine")  # only validates it
-        settings = _choose(given, options)
+        settings, path = _choose(given, options)
         keys = _choose_keys(settings, check_keys(keys, None))
         with settings.naming_sources():
-            here = _connect(settings, keys, registry) if settings.endpoints else _open(settings, keys, registry)
-    if settings.is_alone:
-        setting_warnings.log(setting_warnings.alone_by_accident(given))
-        if endpoints and "data_dir" in settings.sources:
-            setting_warnings.log(setting_warnings.overridden_endpoints(settings.sources["data_dir"]))
+            here = _connect(settings, keys, registry) if settings.endpoints else _open(settings, path, keys, registry)
     caller, deployment = caller_of(here), _describe(settings, keys)
+    late = _LateVariables(caller.serving, settings, keys)
+    if guard := guard_of(here):
+        guard.checks_shell_syntax = True
+        if settings.is_alone:
+            guard.finders = [partial(_find_mistakes, given, settings), late.find_mistakes]
     caller.serving.set_argument(serve)
     shutdown.exit_on_sigterm(stop_on_sigterm)
     caller.serving.explicit = True
@@ -159,11 +165,18 @@ def from_env(
         caller.at_each_start(partial(watch_health, here.session, healthcheck=healthcheck))
     # Not now, because applications often configure logging after they have imported their coordinator.
     caller.at_each_start(partial(_log_deployment, caller.serving, deployment, _describe_unused(settings)))
-    caller.at_each_start(_LateVariables(caller.serving, settings, keys).watch)
+    caller.at_each_start(late.watch)
     if "PYTEST_CURRENT_TEST" not in os.environ:  # otherwise a test or a fixture has chosen this deployment
         caller.at_each_start(partial(_report_test_use, caller.serving))
     _CHOSEN.set(caller, (settings, keys))
     return here
+
+
+def _find_mistakes(arguments: Mapping[str, object], settings: Settings) -> list[Mistake]:
+    mistakes = setting_warnings.alone_by_accident(arguments)
+    if arguments.get("endpoints") and "data_dir" in settings.sources:
+        mistakes.append(setting_warnings.overridden_endpoints(settings.sources["data_dir"]))
+    return mistakes
 
 
 @contextmanager
@@ -180,7 +193,7 @@ def _reporting_unprocessed_values(arguments: Mapping[str, object]) -> Iterator[N
 
 
 class _LateVariables:
-    """Warns about variables that were set after `from_env` had read them, typically by load_dotenv()."""
+    """Reports variables that were set after `from_env` had read them, typically by load_dotenv()."""
 
     def __init__(self, serving: Serving, settings: Settings, keys: Keys | None) -> None:
         self._serving = serving
@@ -195,25 +208,36 @@ class _LateVariables:
         if self._is_alone:  # the first use may also precede load_dotenv()
             loop.periodic_tasks.append(partial(self._check, loop.name, setting_warnings.LINKS))
 
+    def find_mistakes(self) -> list[Mistake]:
+        names = " and ".join(map(variables.name_of, self._changed(setting_warnings.LINKS_AND_FILE)))
+        failure = f"from_env() had already read the environment when the application set {names}."
+        return [Mistake(failure, setting_warnings.LOAD_EARLIER)] if names else []
+
+    def _changed(self, names: Iterable[str]) -> dict[str, str]:
+        return {
+            name: value
+            for name in names
+            if (value := variables.text(name))
+            and value not in (self._seen[name], self._in_effect.get(variables.name_of(name)))
+        }
+
     def _check(self, process: str, names: Iterable[str]) -> None:
-        late = []
-        for name in names:
-            value = variables.text(name)
-            if value not in (None, self._seen[name], self._in_effect.get(variables.name_of(name))):
-                self._seen[name] = value
-                late.append(variables.name_of(name))
-        if late:
+        if late := self._changed(names):
+            self._seen |= late
             _log.warning(
-                "%s: ignoring %s, set after from_env() had read the environment. %s Load the variables, for example "
-                "with load_dotenv(), before importing the module that creates the coordinator.",
+                "%s: ignoring %s, set after from_env() had read the environment. %s %s",
                 process,
-                ", ".join(late),
+                ", ".join(map(variables.name_of, late)),
                 setting_warnings.ALONE if self._is_alone else "The earlier settings still apply.",
+                setting_warnings.LOAD_EARLIER,
             )
 
 
-def _choose(defaults: dict[str, Any], options: Options | None) -> Settings:
-    """Merge the variables and the file into `defaults`, and reject contradictions."""
+def _choose(defaults: dict[str, Any], options: Options | None) -> tuple[Settings, Any]:
+    """Merge the variables and the file into `defaults`, and reject contradictions.
+
+    Also return the data directory as it was configured. In the settings, it is an absolute path.
+    """
     found, sources = read(os.environ)
     mode = (variables.text("mode") or "").lower()
     if mode in MODES:
@@ -258,7 +282,7 @@ def _choose(defaults: dict[str, Any], options: Options | None) -> Settings:
             "No deployment is configured. Pass data_dir= or set COORD_DATA_DIR to run a member on this host, or set "
             "COORD_ENDPOINTS to connect to a group, etcd or PostgreSQL."
         )
-    return merge(merged, sources, options)
+    return merge(merged, sources, options), path
 
 
 def _choose_keys(settings: Settings, default: Keys | None) -> Keys | None:
@@ -290,10 +314,10 @@ def _connect(settings: Settings, keys: Keys | None, registry: Registry | Unset |
     return client
 
 
-def _open(settings: Settings, keys: Keys | None, registry: Registry | Unset | None) -> Client:
+def _open(settings: Settings, data_dir: Any, keys: Keys | None, registry: Registry | Unset | None) -> Client:
     return Opened(
         settings.name,
-        data_dir=settings.data_dir,
+        data_dir=data_dir,
         group=settings.group,
         options=settings.options,
         keys=keys,

@@ -8,6 +8,7 @@ from typing import Literal
 
 from coord._backends.member import MemberBackend
 from coord._backends.member_config import ALONE, MemberConfig
+from coord._backends.second_group import guard_start
 from coord._backends.shared import SharedBackend
 from coord._consensus.security.keys import Keys
 from coord._features.calls.caller import Caller
@@ -16,9 +17,20 @@ from coord._platform.callbacks import check_sync
 from coord._platform.green_threads import is_gevent_patched
 from coord._platform.strings import plain
 from coord._process import shutdown
+from coord.errors import ConfigurationError
 from coord.metrics.default_registry import GLOBAL_REGISTRY, Registry, Unset
 from coord.options import Options, options_or_default
 from coord.peer_list import DnsName
+
+
+class Omitted:
+    """The default of `data_dir`, which differs from an explicit None."""
+
+    def __repr__(self) -> str:
+        return "omitted"
+
+
+OMITTED = Omitted()
 
 
 class Node(Coordinator):
@@ -26,6 +38,10 @@ class Node(Coordinator):
 
     The constructor does not start the member. Call `start`, or use a `with` statement. `coord.Node()` without arguments
     is a single-member, in-memory group that loses its data when it stops.
+
+    The start of a single member with a `data_dir` raises ConfigurationError if it could form a second group by
+    accident: on a platform that scales containers, unless COORD_SINGLE_MACHINE=1 is set, or if a relative `data_dir`
+    is new, but has data beside or above the calling module. Tests are exempt. See docs/reference/settings.md.
 
     Member names above 63 characters can limit a group to 11 members. With `mode="process"`, a holder's name is
     truncated to 238 characters.
@@ -38,7 +54,7 @@ class Node(Coordinator):
         bind: str | None = None,
         advertise: str | None = None,
         peers: Mapping[str, str] | DnsName | str | None = None,
-        data_dir: str | os.PathLike[str] | None = None,
+        data_dir: str | os.PathLike[str] | Omitted | None = OMITTED,
         group: str = "coord",
         options: Options | None = None,
         keys: Keys | None = None,
@@ -66,7 +82,8 @@ class Node(Coordinator):
             `coord.peer_list.read`. All initial members must pass the same names. After bootstrap, `peers` is used only
             to locate members.
         data_dir: a dedicated directory for this member's log and snapshots. With None, the data is kept in memory and
-            is lost when the member stops.
+            is lost when the member stops. The argument is required with `peers` or `seeds`. Without them, it defaults
+            to None.
         group: the group's name. Members of different groups reject each other.
         options: see `coord.Options`.
         keys: CURVE keys that encrypt all connections and reject unknown peers. See `coord.Keys`. Without keys, the
@@ -77,12 +94,12 @@ class Node(Coordinator):
         insecure: allow listening on a non-local address without keys. Anyone who can connect then has full access.
         healthcheck: a function that is called periodically on a dedicated thread. This process keeps its session and
             its locks only while the function returns a true value in time. See also `session.beat()`.
-        expect: how many of `peers` must be running to bootstrap the group. If it equals the number of peers, a wiped
-            disk can never create a second group. None waits for all peers, or for a majority after an election
-            timeout. With `seeds`, this is the number of seeds that must report that they have no data. It must then be
-            more than half of them, and defaults to all. A member need not list itself in `seeds`. If `expect` is one
-            greater than the number of seeds, as with two addresses and `expect=3`, the member's own address counts as
-            the missing seed. With an even higher `expect`, the process can only join a group.
+        expect: how many of `peers` must be running to bootstrap the group. It must be a majority, and defaults to all.
+            With fewer than all, members with wiped disks can create a second group. With `seeds`, this is the number
+            of seeds that must report that they have no data. It must then be more than half of them, and defaults to
+            all. A member need not list itself in `seeds`. If `expect` is one greater than the number of seeds, as with
+            two addresses and `expect=3`, the member's own address counts as the missing seed. With an even higher
+            `expect`, the process can only join a group.
         join: never bootstrap a group. Wait to be added with `cluster.add` or `cluster.replace`.
         seeds: an alternative to `peers`: the addresses of some members, as a list or a comma-separated string. This
             member joins or rejoins their group, or bootstraps one with them. It waits while no seed is reachable.
@@ -121,7 +138,7 @@ class Node(Coordinator):
             bind=bind,
             advertise=advertise,
             peers=peers,
-            data_dir=data_dir,
+            data_dir=None if isinstance(data_dir, Omitted) else data_dir,
             group=group,
             options=options_or_default(options),
             keys=keys,
@@ -137,12 +154,20 @@ class Node(Coordinator):
         )
         super().__init__(Caller(name or ALONE, group, config.options, self.status))
         self._caller.serving.set_argument(serve)
-        if mode == "thread" and voters is None and (data_dir is None or not is_gevent_patched()):
+        if mode == "thread" and voters is None and (config.data_dir is None or not is_gevent_patched()):
             self._backend = MemberBackend(self, config, healthcheck)
+            guard_start(self, config)
         else:
             # The cache of the whole map keeps plain reads local, as they are on a member.
             self._backend = shared = SharedBackend(self, config, mode=mode, healthcheck=healthcheck, cache=[""])
             shared.take_name_of_member()
+            guard_start(self, config, str(shared.config.data_dir))
+        if isinstance(data_dir, Omitted) and (peers or seeds):
+            raise ConfigurationError(
+                f"data_dir is missing. A member with {'peers' if peers else 'seeds'}= needs a directory, or a restart "
+                "loses acknowledged writes. Pass data_dir=PATH, or data_dir=None to keep the data only in memory, as "
+                "in a test."
+            )
 
     def __repr__(self) -> str:
         return f"coord.Node({self.name!r}, group={self.group!r})"

@@ -10,6 +10,7 @@ from typing import Any, Literal
 
 from coord._backends.host import attach_address
 from coord._backends.member_config import ALONE, MemberConfig
+from coord._backends.second_group import guard_of, guard_start
 from coord._backends.shared import SharedBackend
 from coord._consensus.security.keys import Keys
 from coord._features.calls.caller import Caller
@@ -97,10 +98,9 @@ def open(
     memberships do not.
 
     Raises the same errors as `Node`, and Unavailable if no process on this host serves the member within `timeout`
-    seconds.
+    seconds. This function does not read COORD_ENDPOINTS, COORD_PEERS or COORD_SEEDS. If one of them is set, the start
+    of a machine that is alone raises ConfigurationError, except in a test or with COORD_SINGLE_MACHINE=1.
     """
-    if not (peers or seeds or join):
-        setting_warnings.log(setting_warnings.ignored_by_open())
     opened = Opened(
         name,
         data_dir=data_dir,
@@ -167,6 +167,9 @@ class Opened(Client):
         backend.needs_metrics = not lazy
         self._config = backend.config
         data_dir = str(backend.config.data_dir)
+        guard_start(self, config, data_dir)
+        if not config.peers and (guard := guard_of(self)):
+            guard.finders = [setting_warnings.ignored_by_open]
         new_client = partial(Client, attach_address(data_dir), group=config.group)
         self._caller.serving.ask_group = partial(ask_group, self._caller, new_client, data_dir)
         self._caller.lifecycle.make_restartable(lazy=lazy, attach=on_fork == "attach", timeout=bounded_timeout(timeout))

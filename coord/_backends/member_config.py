@@ -6,7 +6,6 @@ import ipaddress
 import os
 import socket
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Literal
@@ -348,26 +347,14 @@ def _warn_if_loopback(name: str, bind: str) -> None:
         )
 
 
-def warn_about_container(name: str, directory: str) -> None:
-    """Warn if a single-member group keeps its data in a directory that belongs to one container."""
-    if platform := _platform_without_volume(directory):
-        _log.warning(
-            "%s: this container runs a group of its own on %s, and data_dir %s is not a persistent volume. Other "
-            "replicas do not share its locks or leader, so every job runs once per replica, and each release deletes "
-            "the data. To connect the replicas, pass seeds= and voters=, or set COORD_SEEDS and COORD_VOTERS for "
-            "from_env (see docs/operations/kubernetes.md). If the group has fixed machines, this one lacks "
-            "COORD_PEERS, COORD_BIND and a lasting COORD_DATA_DIR. For a single replica, mount a volume, or set "
-            "COORD_SINGLE_MACHINE=1 to silence this warning.",
-            *(name, platform, directory),
-        )
-
-
 def warn_about_fixed_member(name: str, directory: str, addresses: Iterable[str]) -> None:
     """Warn if a member of a fixed group keeps its data in a directory that belongs to one container.
 
     A group whose `addresses` are all local is exempt, because it is normally part of a test.
     """
-    if not all(map(is_local, filter(None, addresses))) and (platform := _platform_without_volume(directory)):
+    if variables.is_single_machine() or all(map(is_local, filter(None, addresses))):
+        return
+    if platform := ephemeral_platform(directory):
         _log.warning(
             "%s: data_dir %s is not a persistent volume on %s. When this container is replaced, the group refuses the "
             "new one, and a rolling deployment stops the group and deletes its data. Mount a volume there, and replace "
@@ -375,13 +362,6 @@ def warn_about_fixed_member(name: str, directory: str, addresses: Iterable[str])
             "COORD_SEEDS and COORD_VOTERS (see docs/operations/kubernetes.md).",
             *(name, directory, platform),
         )
-
-
-def _platform_without_volume(directory: str) -> str:
-    with suppress(ConfigurationError):  # only `from_env` rejects an invalid value
-        if variables.switch("single_machine"):
-            return ""
-    return ephemeral_platform(directory)
 
 
 def warn_about_even_size(name: str, members: int) -> None:

@@ -1,4 +1,4 @@
-"""Detects a directory that belongs to one container, so that replicas do not share it and a release deletes it.
+"""Detects container platforms, and a directory that belongs to one container, so that a release deletes it.
 
 Also recognizes local file systems.
 """
@@ -13,7 +13,7 @@ from typing import NamedTuple
 from coord._platform.files import read_bytes
 from coord._platform.interrupts import reraise_interrupt
 
-#: A variable that each platform sets in its containers.
+#: The platforms that overlap or scale containers, each by a variable that it sets in them.
 _PLATFORMS = {
     "K_SERVICE": "Cloud Run or Knative",
     "CLOUD_RUN_JOB": "Cloud Run",
@@ -40,9 +40,14 @@ class _Mount(NamedTuple):
     kind: str
 
 
+def scaling_platform(environment: Mapping[str, str] = os.environ) -> str:
+    """Return the name of the platform if it may run several copies of this container, and otherwise ""."""
+    return next((name for variable, name in _PLATFORMS.items() if environment.get(variable)), "")
+
+
 def ephemeral_platform(directory: str, environment: Mapping[str, str] = os.environ) -> str:
     """Return the name of the container platform if `directory` is not on a persistent volume, and otherwise ""."""
-    platform = next((name for variable, name in _PLATFORMS.items() if environment.get(variable)), "")
+    platform = scaling_platform(environment)
     runtime = next((name for marker, name in _MARKERS.items() if os.path.exists(marker)), "")
     if not (platform or runtime) or (mount := _mount_of(os.path.realpath(directory))) is None:
         return platform

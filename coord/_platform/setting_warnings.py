@@ -1,7 +1,7 @@
 """Finds settings that are accepted, but were probably not meant. Most of them give each machine its own locks.
 
-They cause warnings instead of errors, because a deployment may already keep its data under such a setting. No message
-quotes a value, which may contain a password.
+A `Mistake` prevents the start of a machine that is alone. The other findings are warnings, because a deployment may
+already keep its data under such a setting. No message quotes a value, which may contain a password.
 """
 
 from __future__ import annotations
@@ -10,14 +10,20 @@ import difflib
 import os
 import re
 from collections.abc import Iterable, Mapping
+from typing import NamedTuple
 
 from coord._platform.logs import blocking_logger
 from coord._platform.strings import variable
-from coord._platform.variables import BOOLEANS, NAMES, PREFIX, name_of, text
+from coord._platform.variables import NAMES, PREFIX, name_of, text
 
 #: The settings that connect a process to other machines.
 LINKS = ("endpoints", "peers", "seeds")
-ALONE = "This machine uses a group of its own, so it shares no locks, leaders or jobs with other machines."
+#: A file of settings may contain any of the links.
+LINKS_AND_FILE = (*LINKS, "config")
+ALONE = "That leaves this machine in a group of its own, which shares no locks, leaders or jobs with other machines."
+LOAD_EARLIER = (
+    "Load the variables, for example with load_dotenv(), before importing the module that creates the coordinator."
+)
 
 #: The `difflib` ratio from which an unknown name counts as a misspelling. Two swapped letters in "peers" give 0.8.
 _SIMILAR = 0.8
@@ -33,60 +39,76 @@ _UNEXPANDED = re.compile(r"\$\{[^}]+\}|\$\([^)]+\)|\{\{.+\}\}|^\$[a-z_]|(?<![^\s
 _COMMENT = re.compile(r"(^|\s)#")
 
 
+class Mistake(NamedTuple):
+    """A setting that was meant to connect this machine to others, and does not. Both fields are whole sentences."""
+
+    failure: str
+    remedy: str
+
+
+def describe(mistakes: list[Mistake]) -> str:
+    failures, remedies = (" ".join(dict.fromkeys(sentences)) for sentences in zip(*mistakes, strict=True))
+    return f"{failures} {ALONE} {remedies} If there is only one machine, set COORD_SINGLE_MACHINE=1."
+
+
 def log(warnings: Iterable[str]) -> None:
     for warning in warnings:
         blocking_logger("coord.host").warning("%s", warning)  # `Log` would start a thread
 
 
-def misspellings() -> dict[str, str]:
+def misspellings() -> list[str]:
     """Return a warning for each variable that coord ignores, but whose name resembles that of an unset variable."""
-    warnings = {}
-    for name in _unknown_variables():
-        if name.upper().startswith(PREFIX):
-            for setting in difflib.get_close_matches(name[len(PREFIX) :].lower(), NAMES, 1, _SIMILAR):
-                if text(setting) is None:
-                    warnings[name] = f"The environment variable {name} has no effect. Did you mean {name_of(setting)}?"
-    return warnings
+    return [
+        f"The environment variable {name} has no effect. Did you mean {name_of(setting)}?"
+        for name in _unknown_variables()
+        if (setting := _resembled_setting(name))
+    ]
+
+
+def _resembled_setting(name: str) -> str | None:
+    if not name.upper().startswith(PREFIX):
+        return None
+    similar = difflib.get_close_matches(name[len(PREFIX) :].lower(), NAMES, 1, _SIMILAR)
+    return next((setting for setting in similar if text(setting) is None), None)
 
 
 def unprocessed_values(arguments: Mapping[str, object]) -> list[str]:
     """Return a warning for each variable or argument with syntax that only a shell would have processed."""
     values: dict[str, object] = {name_of(setting): text(setting) for setting in NAMES}
     values |= {f"{setting}=": value for setting, value in arguments.items() if text(setting) is None}
-    warnings = []
-    for name, value in values.items():
-        if not isinstance(value, str):
-            continue
-        if _COMMENT.search(value):
-            warnings.append(
-                f"{name} seems to end with a # comment, which counts as part of the value. Docker's and systemd's "
-                "environment files keep such comments. Move the comment to its own line."
-            )
-        elif _UNEXPANDED.search(value):
-            warnings.append(
-                f"{name} seems to contain an unexpanded variable, such as $NAME, which coord takes literally. Set the "
-                "final value, or let a shell expand it. Kubernetes expands only $(NAME), if NAME is defined earlier."
-            )
-    return warnings
+    return [found for name, value in values.items() if isinstance(value, str) and (found := shell_syntax(name, value))]
 
 
-def alone_by_accident(arguments: Mapping[str, object]) -> list[str]:
-    """Return a warning for each sign that a process without endpoints, peers or seeds was meant to have them."""
-    warnings = []
-    for setting in (*LINKS, "config"):
-        if name_of(setting) in os.environ and text(setting) is None:
-            warnings += _alone(f"{name_of(setting)} is empty, so it counts as unset.", "Give it a value")
-        if setting in arguments and not arguments[setting]:
-            warnings += _alone(f"{setting}= is empty, so it counts as unset.", "Give it a value")
-    misspelled = misspellings()
+def shell_syntax(name: str, value: str) -> str:
+    """Return a message about `name` if `value` has a comment or an unexpanded variable, and otherwise ""."""
+    if _COMMENT.search(value):
+        return (
+            f"{name} seems to end with a # comment, which counts as part of the value. Docker's and systemd's "
+            "environment files keep such comments. Move the comment to its own line."
+        )
+    if _UNEXPANDED.search(value):
+        return (
+            f"{name} seems to contain an unexpanded variable, such as $NAME, which coord takes literally. Set the "
+            "final value, or let a shell expand it. Kubernetes expands only $(NAME), if NAME is defined earlier."
+        )
+    return ""
+
+
+def alone_by_accident(arguments: Mapping[str, object]) -> list[Mistake]:
+    """Return each sign that a process without endpoints, peers or seeds was meant to have them."""
+    empty = [name_of(setting) for setting in LINKS_AND_FILE if name_of(setting) in os.environ and not text(setting)]
+    empty += [f"{setting}=" for setting in LINKS if setting in arguments and not arguments[setting]]
+    mistakes = [Mistake(f"{name} is empty, so it counts as unset.", f"Give {name} a value.") for name in empty]
     for name in _unknown_variables():
+        failure = f"The environment variable {name} has no effect."
         has_address = name.upper().startswith(PREFIX) and _ADDRESS_VALUE.search(variable(name) or "")
-        if name not in misspelled and (has_address or names_address(name)):
-            warnings += _alone(
-                f"The environment variable {name} has no effect.",
-                "Use COORD_ENDPOINTS for PostgreSQL, etcd or an existing group, or COORD_SEEDS to form a group",
-            )
-    return warnings
+        if setting := _resembled_setting(name):
+            if setting in LINKS_AND_FILE:
+                mistakes.append(Mistake(failure, f"Rename {name} to {name_of(setting)}."))
+        elif has_address or names_address(name):
+            remedy = "Use COORD_ENDPOINTS for PostgreSQL, etcd or an existing group, or COORD_SEEDS to form a group."
+            mistakes.append(Mistake(failure, remedy))
+    return mistakes
 
 
 def names_address(name: str) -> bool:
@@ -94,24 +116,18 @@ def names_address(name: str) -> bool:
     return _ADDRESS_NAME.search(name.upper()) is not None
 
 
-def overridden_endpoints(source: str) -> list[str]:
-    """Return the warning for a variable or file whose data directory has replaced the application's endpoints."""
-    return _alone(
+def overridden_endpoints(source: str) -> Mistake:
+    """Describe a variable or file whose data directory has replaced the application's endpoints."""
+    return Mistake(
         f"endpoints= has no effect, because {source} sets a data directory, which takes precedence.",
-        "Remove that setting, or put the address in COORD_ENDPOINTS",
+        "Remove that setting, or put the address in COORD_ENDPOINTS.",
     )
 
 
-def ignored_by_open() -> list[str]:
-    """Return the warning for a `coord.open` without peers or seeds, if the variables describe other machines."""
+def ignored_by_open() -> list[Mistake]:
+    """Return the mistake of a `coord.open` without peers or seeds, if the variables describe other machines."""
     names = " and ".join(name_of(setting) for setting in LINKS if text(setting))
-    return _alone(f"coord.open does not read {names}.", "Use coord.from_env instead") if names else []
-
-
-def _alone(failure: str, remedy: str) -> list[str]:
-    if BOOLEANS.get((text("single_machine") or "").lower()):
-        return []
-    return [f"{failure} {ALONE} {remedy}. If there is only one machine, set COORD_SINGLE_MACHINE=1."]
+    return [Mistake(f"coord.open does not read {names}.", "Use coord.from_env instead.")] if names else []
 
 
 def _unknown_variables() -> list[str]:

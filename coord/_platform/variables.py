@@ -45,6 +45,11 @@ def switch(setting: str, environment: Mapping[str, str] = os.environ) -> bool | 
     return BOOLEANS[value.lower()]
 
 
+def is_single_machine() -> bool:
+    """Return whether COORD_SINGLE_MACHINE is true. Only `from_env` rejects an invalid value."""
+    return BOOLEANS.get((text("single_machine") or "").lower(), False)
+
+
 def count(setting: str, environment: Mapping[str, str] = os.environ) -> int | None:
     """Return the value of an integer variable, or None if it is not set. Raises ConfigurationError if it is invalid."""
     if (value := text(setting, environment)) is None:

@@ -80,6 +80,19 @@ def is_test_run() -> bool:
     return is_pytest or _program() in _TEST_RUNNERS or _has_django_test_environment() or _django_command() == "test"
 
 
+def is_under_test() -> bool:
+    """Return whether this process may be running tests, or was started by a test under pytest."""
+    return is_test_run() or _may_run_tests() or bool(os.environ.get("PYTEST_CURRENT_TEST"))
+
+
+def is_interactive() -> bool:
+    """Return whether this process runs a notebook, or has a terminal as its standard input."""
+    for module, function in (("IPython", "get_ipython"), ("marimo", "running_in_notebook")):
+        if getattr(imported(module), function, lambda: None)():
+            return True
+    return os.isatty(0)
+
+
 def _has_django_test_environment() -> bool:
     # Django's test environment creates the outbox, as documented. The locmem email backend does too, even in a server.
     return hasattr(sys.modules.get("django.core.mail"), "outbox") and "django.test.runner" in sys.modules

@@ -11,13 +11,13 @@ from typing import Literal
 import coord.environment
 import coord.node
 from coord._consensus.security.keys import Keys
-from coord._platform import setting_warnings
 from coord._platform.callbacks import check_callable
 from coord.aio.bridge import bridge_of
 from coord.aio.callbacks import block_on
 from coord.aio.coordinator import Coordinator
 from coord.client import Client
 from coord.metrics.default_registry import GLOBAL_REGISTRY, Registry, Unset
+from coord.node import OMITTED, Omitted
 from coord.opening import Opened
 from coord.options import Options
 from coord.peer_list import DnsName
@@ -29,7 +29,7 @@ def Node(
     bind: str | None = None,
     advertise: str | None = None,
     peers: Mapping[str, str] | DnsName | str | None = None,
-    data_dir: str | os.PathLike[str] | None = None,
+    data_dir: str | os.PathLike[str] | Omitted | None = OMITTED,
     group: str = "coord",
     options: Options | None = None,
     keys: Keys | None = None,
@@ -146,8 +146,6 @@ def open(
     `lazy=True`, the first awaited call also starts the handle. `data_dir` is required. `healthcheck` may be a coroutine
     function.
     """
-    if not (peers or seeds or join):
-        setting_warnings.log(setting_warnings.ignored_by_open())
     opened = Opened(
         name,
         data_dir=data_dir,

@@ -7,7 +7,7 @@ import re
 from collections.abc import Callable
 from typing import Any
 
-from coord._platform import setting_warnings, variables
+from coord._platform import setting_warnings
 from coord._version import __version__
 from coord.cli.output import EXIT_CODES
 from coord.cli.parser import Parser
@@ -57,18 +57,13 @@ def build_parser(command: str = "") -> Parser:
     return parser
 
 
-def warnings_for(command: str, args: argparse.Namespace) -> list[str]:
+def warnings_for(command: str) -> list[str]:
     """Return the warnings about the environment variables that `command` uses."""
     if command == "worker":
         return []  # the application's `from_env` reports them
     if command == "demo":
         return []  # it ignores all variables
-    warnings = [*setting_warnings.misspellings().values(), *setting_warnings.unprocessed_values({})]
-    links = (*setting_warnings.LINKS, "config", "control", "join")
-    # Other commands only reach a running member, whose settings may come from the application's code.
-    if command in ("node", "once") and not any(getattr(args, name, None) or variables.text(name) for name in links):
-        warnings += setting_warnings.alone_by_accident({})
-    return warnings
+    return [*setting_warnings.misspellings(), *setting_warnings.unprocessed_values({})]
 
 
 def _load(command: str) -> Callable[[Any], None]:

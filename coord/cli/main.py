@@ -60,7 +60,7 @@ def _run(arguments: Sequence[str], application: str) -> int:
             parser.error(f"{arguments[0]!r} must come after the command. Use 'coord COMMAND [options]'.")
         args = parser.parse(arguments)
         args.default_application = application
-        for warning in warnings_for(arguments[0], args):
+        for warning in warnings_for(arguments[0]):
             complain(warning)
         check_applies(arguments[0], args)
         code: int = args.func(args)

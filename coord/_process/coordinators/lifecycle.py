@@ -96,6 +96,16 @@ class Lifetimes(Protocol):
         return False
 
 
+class StartGuard:
+    """Fails a start by raising an error. This base class allows every start."""
+
+    def before_start(self) -> None:
+        """Check a start before the backend has done anything."""
+
+    def before_use(self, loop: Loop) -> None:
+        """Check a start that has reached its member, before any background work begins."""
+
+
 class _Caller(forks.ForkAware, Protocol):
     """The part of `coord._features.calls.caller.Caller` that has the state of the current lifetime."""
 
@@ -121,6 +131,7 @@ class Lifecycle:
         self._caller = caller
         self.state = State.NEW
         self.is_restartable = False
+        self.guard = StartGuard()
         self._attaches = False
         #: The parent of this forked child had started the coordinator, so the application treats it as running.
         self._inherited = False
@@ -304,6 +315,7 @@ class Lifecycle:
                 if origin is State.STOPPED:
                     self._reset_lifetime(forked=False)
                 startups.check()
+                self.guard.before_start()
                 with uwsgi.starting_coordinator():
                     self.backend.begin_lifetime(timeout)
             except BaseException:
@@ -316,8 +328,10 @@ class Lifecycle:
                 self.stop(CLOSE_SECONDS)
 
     def on_started(self) -> None:
+        if (loop := self._caller.loop) is not None:
+            self.guard.before_use(loop)
         self._move(_ON_STARTED)
-        if uwsgi.is_host() and (loop := self._caller.loop) is not None:
+        if uwsgi.is_host() and loop is not None:
             loop.periodic_tasks.append(self._check_uwsgi_options)  # work may be declared or served after the start
 
     def _check_uwsgi_options(self) -> None:

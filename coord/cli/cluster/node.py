@@ -14,12 +14,15 @@ import sys
 import threading
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
+from functools import partial
 
 from coord._backends.control.client import control_address
 from coord._backends.control.errors import FAILED, OK
 from coord._backends.member import take_commands_at
+from coord._backends.second_group import guard_of
 from coord._backends.settings import Settings
 from coord._consensus.security.keys import Keys
+from coord._platform.setting_warnings import alone_by_accident
 from coord._platform.signals import TERMINATION
 from coord._platform.threads import SIGNAL_CHECK_SECONDS
 from coord._process.stop_limits import LEAVE_SECONDS
@@ -55,6 +58,10 @@ def node(args: argparse.Namespace) -> int:
     with settings.naming_sources():
         address = control_address(settings.control, settings.data_dir, listen=True)
     member = make(settings, settings.load_keys())
+    if guard := guard_of(member):
+        guard.module = ""  # the command's own script is unrelated to the data directory
+        guard.checks_shell_syntax = True
+        guard.finders = [partial(alone_by_accident, {})] if settings.is_alone else []
     if settings.voters is None:
         take_commands_at(member, address)
     _log_to_console()

@@ -37,7 +37,7 @@ SWITCHES = {
 }
 #: Integer settings and their help texts. The environment variables are COORD_EXPECT and so on.
 COUNTS = {
-    "expect": "how many of the peers or seeds must be up to bootstrap a group",
+    "expect": "how many of the peers or seeds must be up to bootstrap a group; default: all",
     "voters": "number of voters to maintain (3, 5 or 7) by adding and removing members automatically; requires --seeds",
 }
 _METAVARS = {

@@ -11,6 +11,7 @@ from contextlib import ExitStack
 from coord._backends.control.client import ControlClient, Unreachable
 from coord._backends.control.errors import FAILED, USAGE, CommandError
 from coord._backends.member_config import ALONE
+from coord._backends.second_group import refuse_mistakes, refuse_shell_syntax, warn_about_container
 from coord._consensus.storage import liveness
 from coord._consensus.storage.directory import IDENTITY, is_locked
 from coord._features.calls.caller import caller_of
@@ -18,6 +19,7 @@ from coord._features.coordinator import Coordinator
 from coord._features.jobs.admission import waits_after_restart
 from coord._features.jobs.rules import Period
 from coord._platform.clock import clock
+from coord._platform.setting_warnings import alone_by_accident
 from coord._platform.users import other_owner
 from coord._records.names import job_lock
 from coord.cli.connection.in_process import InProcessConnection
@@ -96,13 +98,22 @@ def _connect_stopped(path: str, create: bool, is_done: IsDone) -> ControlClient 
                 "The job was not run. Check the path and start the application, or pass --create to create a "
                 "single-member group."
             )
+        refuse_shell_syntax("coord", path)
+        _check_alone(ALONE, path)
         return InProcessConnection.owning(standby_worker(path, ALONE, "coord", Options()).start(START_SECONDS))
     require_single(stored)
     with InProcessConnection(stored.coordinator) as client:
         if is_done(client):
             return None
     _require_shared_socket(path)
+    _check_alone(stored.coordinator.name, path)
     return start_stopped(stored, START_SECONDS)
+
+
+def _check_alone(name: str, path: str) -> None:
+    """Check the settings before this command runs a member. A running member has been checked by its application."""
+    refuse_mistakes(alone_by_accident({}))
+    warn_about_container(name, path)
 
 
 def _require_shared_socket(path: str) -> None:

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import os
 import re
+import sys
 from collections.abc import Mapping
 from inspect import signature
 
 from django.conf import settings
 
 import coord
+from coord._backends.second_group import guard_of
 from coord._platform import setting_warnings, variables
 from coord._platform.callbacks import check_sync
+from coord._platform.setting_warnings import Mistake
 from coord.contrib.django._connections import closing_connections
 from coord.errors import ConfigurationError
 
@@ -23,7 +26,8 @@ def from_settings() -> coord.Client:
         raise ConfigurationError(f"settings.COORD is a {type(given).__name__}. Use a dict of arguments for from_env.")
     if unknown := [name for name in given if name not in known]:
         raise ConfigurationError(f"settings.COORD has the unknown key {unknown[0]!r}. Use {', '.join(known)}.")
-    setting_warnings.log(_misplaced(given))
+    misplaced = _misplaced(given)
+    setting_warnings.log(f"{mistake.failure} {mistake.remedy}" for mistake in misplaced.values())
     arguments = dict(given)
     if (base := getattr(settings, "BASE_DIR", None)) is not None:
         arguments.setdefault("data_dir", os.path.join(base, "coord-data"))
@@ -32,26 +36,32 @@ def from_settings() -> coord.Client:
         # Otherwise, one broken database connection would fail every later check.
         arguments["healthcheck"] = closing_connections(None)(healthcheck)
     try:
-        return coord.from_env(**arguments)
+        here = coord.from_env(**arguments)
     except ConfigurationError as error:
         if not given and not re.search(r"\b[a-z_]+=", str(error)):
             raise  # it concerns only variables
         hint = "In Django, the arguments are the keys of settings.COORD."
         raise ConfigurationError(f"{str(error).removesuffix('.')}. {hint}") from error
+    if guard := guard_of(here):
+        # The caller is whichever module first uses the coordinator, and may be outside the project.
+        module = sys.modules.get(getattr(settings, "SETTINGS_MODULE", None) or "")
+        guard.module = getattr(module, "__file__", None) or guard.module
+        guard.finders.append(lambda: [misplaced[name] for name in misplaced if setting_warnings.names_address(name)])
+    return here
 
 
-def _misplaced(given: Mapping[str, object]) -> list[str]:
-    """Return a warning for each Django setting that is written like one of coord's variables, and is not passed on."""
+def _misplaced(given: Mapping[str, object]) -> dict[str, Mistake]:
+    """Return by name each Django setting that is written like one of coord's variables, and is not passed on."""
     used = [*given.values(), *map(variables.text, variables.NAMES)]
-    warnings = []
+    mistakes = {}
     for name in dir(settings):
         key = name.removeprefix(variables.PREFIX).lower()
         is_meant_for_coord = key in signature(coord.from_env).parameters or setting_warnings.names_address(name)
         if not name.startswith(variables.PREFIX) or not is_meant_for_coord or key in given or variables.text(key):
             continue
         if (value := getattr(settings, name)) and value not in used:
-            warnings.append(
-                f"settings.{name} has no effect. coord reads only settings.COORD and environment variables. Move the "
-                'value into that dict, as in COORD = {"endpoints": ...}.'
+            mistakes[name] = Mistake(
+                f"settings.{name} has no effect. coord reads only settings.COORD and environment variables.",
+                'Move the value into that dict, as in COORD = {"endpoints": ...}.',
             )
-    return warnings
+    return mistakes

@@ -1,0 +1,177 @@
+"""Refuses to start a group of one machine if the application was probably meant to share another group.
+
+The checks belong to the start of a coordinator. An import must succeed, because builds and tools also import the
+application, and so must a takeover of the member, because the workers are already running by then.
+"""
+
+from __future__ import annotations
+
+import inspect
+import os
+from collections.abc import Callable, Mapping
+from pathlib import Path
+
+import coord.peer_list as peer_list
+from coord._backends.member_config import ALONE, MemberConfig
+from coord._client.loop import Loop
+from coord._client.remote.engine import Remote
+from coord._consensus.storage.directory import IDENTITY
+from coord._features.calls.caller import HasCaller, caller_of
+from coord._member.replica import member_of
+from coord._platform import containers, setting_warnings, variables
+from coord._platform.logs import Log
+from coord._platform.paths import expand_path
+from coord._platform.setting_warnings import Mistake
+from coord._platform.warn_once import WarnOnce
+from coord._process import frameworks
+from coord._process.coordinators.lifecycle import StartGuard
+from coord.errors import ConfigurationError
+
+_log = Log("coord.host")
+
+_REPLICAS = (
+    "To connect the replicas, set COORD_ENDPOINTS to a PostgreSQL URL, or give the members COORD_PEERS or COORD_SEEDS "
+    "(see docs/guides/deployment.md)."
+)
+
+
+class SecondGroupGuard(StartGuard):
+    """The checks for a member whose settings list no other member. An entry point may add what it knows."""
+
+    def __init__(self, config: MemberConfig, path: str, directory: str) -> None:
+        self._config = config
+        #: The data directory as it was configured, and as the backend uses it.
+        self._path, self._directory = path, directory
+        #: The file of the module that has created the coordinator, or "" if there is none.
+        self.module = _calling_module()
+        #: Functions that find the settings which were meant to lead to other machines. The first start calls them.
+        self.finders: list[Callable[[], list[Mistake]]] = []
+        #: Whether the group's name and the path may come from variables or files, which no shell has processed.
+        self.checks_shell_syntax = False
+        self._awaits_members = False
+        self._warning = WarnOnce()
+
+    def before_start(self) -> None:
+        is_new = not _has_data(self._directory)
+        # A member that accepts connections may have gained peers that its settings do not list.
+        self._awaits_members = not is_new and self._config.bind is not None
+        if not self._awaits_members:
+            self._check_alone()
+        if is_new:
+            if self.checks_shell_syntax:
+                refuse_shell_syntax(self._config.group, self._path)
+            self._refuse_other_directory()
+
+    def before_use(self, loop: Loop) -> None:
+        if self._awaits_members and _count_members(loop) == 1:
+            self._check_alone()
+        self.finders = []  # a variable that is set from now on must not fail a restart or a forked child
+
+    def _check_alone(self) -> None:
+        name = self._config.name or ALONE
+        refuse_mistakes([mistake for find in self.finders for mistake in find()])
+        platform = "" if variables.is_single_machine() else containers.scaling_platform()
+        if platform and not (frameworks.is_under_test() or frameworks.is_interactive() or _is_ci()):
+            raise ConfigurationError(
+                f"Cannot start a group of one machine on {platform}. Each replica would have its own locks and leader "
+                f"and run every job, even with a volume, and a deployment may briefly run two replicas. {_REPLICAS} If "
+                "only one container ever runs at a time, set COORD_SINGLE_MACHINE=1."
+            )
+        if self._warning.is_first():
+            warn_about_container(name, self._directory)
+
+    def _refuse_other_directory(self) -> None:
+        if not self.module or os.path.isabs(self._path) or frameworks.is_under_test():
+            return
+        own = os.path.realpath(self._directory)
+        for parent in (*Path(os.path.abspath(self.module)).parents, *Path(os.path.realpath(self.module)).parents):
+            # Another process may have just created this process's own directory.
+            if _has_data(other := os.path.realpath(parent / self._path)) and other != own:
+                raise ConfigurationError(
+                    f"Cannot create a group in {own!r}, because {other!r} already has one, beside or above "
+                    f"{self.module!r}. The data directory {self._path!r} is relative to the working directory, and "
+                    "the two groups would share no locks, leaders or jobs. Set data_dir or COORD_DATA_DIR to the "
+                    "absolute path of the directory that you intend."
+                )
+
+
+def guard_start(here: HasCaller, config: MemberConfig, directory: str | None = None) -> None:
+    """Check each start of `here`, if its member has a data directory and is configured without other members.
+
+    `config` must be valid. `directory` is the resolved data directory, if the backend has already resolved it.
+    """
+    if config.data_dir is None or config.seeds or config.join:
+        return
+    peers = peer_list.read(config.peers) if isinstance(config.peers, str) else config.peers or {}
+    if (len(peers) if isinstance(peers, Mapping) else peers.members) <= 1:
+        path = expand_path(config.data_dir)
+        caller_of(here).lifecycle.guard = SecondGroupGuard(config, path, directory or path)
+
+
+def guard_of(here: HasCaller) -> SecondGroupGuard | None:
+    guard = caller_of(here).lifecycle.guard
+    return guard if isinstance(guard, SecondGroupGuard) else None
+
+
+def refuse_mistakes(mistakes: list[Mistake]) -> None:
+    """Raise ConfigurationError for the mistakes of a machine that is alone, unless it is meant to be. A test warns."""
+    if not mistakes or variables.is_single_machine():
+        return
+    message = setting_warnings.describe(mistakes)
+    if not frameworks.is_under_test():
+        raise ConfigurationError(message)
+    _log.warning("%s", message)
+
+
+def refuse_shell_syntax(group: str, path: str) -> None:
+    """Raise ConfigurationError if a new group would keep a comment or an unexpanded variable in its name or path."""
+    if frameworks.is_under_test():
+        return
+    if problem := setting_warnings.shell_syntax("The group's name", group):
+        raise ConfigurationError(f"Cannot create the group. {problem}")
+    # An existing directory may have any name.
+    existing = next((part for part in (Path(path), *Path(path).parents) if os.path.isdir(part)), None)
+    missing = path if existing is None else str(Path(path).relative_to(existing))
+    if problem := setting_warnings.shell_syntax("The path of the data directory", missing):
+        raise ConfigurationError(f"Cannot create the group. {problem} If the path is right, create that directory.")
+
+
+def warn_about_container(name: str, directory: str) -> None:
+    """Warn if other replicas of this container would not share its single-member group."""
+    if variables.is_single_machine():
+        return
+    if platform := containers.scaling_platform():
+        state, remedy = f"on {platform}", "set COORD_SINGLE_MACHINE=1, without which a service does not start here"
+    elif runtime := containers.ephemeral_platform(directory):
+        state = f"on {runtime}, and data_dir {os.path.realpath(directory)} is not a persistent volume"
+        remedy = "mount a volume so that the data outlives the container, or set COORD_SINGLE_MACHINE=1"
+    else:
+        return
+    _log.warning(
+        "%s: this container runs a group of its own %s. Other replicas do not share its locks or leader, so every job "
+        "runs once per replica. %s For a single replica, %s.",
+        *(name, state, _REPLICAS, remedy),
+    )
+
+
+def _has_data(directory: str) -> bool:
+    return os.path.exists(os.path.join(directory, IDENTITY))
+
+
+def _count_members(loop: Loop) -> int:
+    engine = loop.engine
+    return len(engine.connection.members if isinstance(engine, Remote) else member_of(loop).core.membership.members)
+
+
+def _is_ci() -> bool:
+    # Deployments set CI=false for the sake of JavaScript build tools.
+    return variables.BOOLEANS.get(os.environ.get("CI", "").lower() or "false", True)
+
+
+def _calling_module() -> str:
+    """Return the file of the nearest caller outside coord, or "" if it has none."""
+    frame = inspect.currentframe()
+    while frame is not None and str(frame.f_globals.get("__name__")).partition(".")[0] == "coord":
+        frame = frame.f_back
+    file = None if frame is None else frame.f_globals.get("__file__")
+    return file if isinstance(file, str) and os.path.isfile(file) else ""

@@ -7,6 +7,7 @@ from datetime import datetime, timedelta, timezone
 from coord._records.names import has_item
 from support.overdue_schedules import LONG_PERIOD
 from support.waiting import MAX_WAIT, until
+from support.whole_map import all_keys
 
 #: Times of a single run that is due immediately, and of one that is not due during a test.
 PAST = datetime(2020, 1, 1, tzinfo=timezone.utc)
@@ -16,7 +17,7 @@ HOUR = timedelta(hours=1)
 
 def item_keys(here):
     """Return all config keys that belong to an item."""
-    return [key for key, _ in here.config.items(linearizable=True) if has_item(key)]
+    return [key for key in all_keys(here.config, linearizable=True) if has_item(key)]
 
 
 def await_empty(reports):

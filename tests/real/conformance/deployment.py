@@ -28,6 +28,7 @@ from support.etcd_servers import Etcd, soon
 from support.node_group import STEADY, campaign_now
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until
+from support.whole_map import all_keys
 from support.windows import IS_WINDOWS
 
 OPTIONS = replace(STEADY, heartbeat=0.15)
@@ -185,12 +186,12 @@ class ThreeMembers(Deployment):
         here = self._kept or self._start_here()
         self._kept = here if self.entry.runs_member else None
         config = self.nodes[0].config
-        while keys := config.keys(linearizable=True):
+        while keys := all_keys(config, linearizable=True):
             with config.transaction() as transaction:
                 for key in keys[:128]:
                     transaction.delete(key)
         assert here.wait_ready(MAX_WAIT)
-        assert here.config.keys(linearizable=True) == []
+        assert all_keys(here.config, linearizable=True) == []
         return here
 
     def end_test(self, here, reusable):

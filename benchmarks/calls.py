@@ -45,7 +45,7 @@ class CoordTarget(load.CoordTarget, Target):
         return self._config.put_async(self._prefix + key, value).result
 
     def read_local(self, key: str) -> object:
-        return self._config.get(self._prefix + key)
+        return self._config.get(self._prefix + key, max_age=math.inf)
 
     def watch(self, key: str, callback: Callable[[bytes], object]) -> Callable[[], object]:
         def forward(event: Event) -> None:

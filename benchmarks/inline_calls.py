@@ -54,7 +54,7 @@ def main() -> None:
             if host != "host idle":
                 threading.Thread(target=_compute, args=(done,)).start()
             _compare(f"put, {host}", partial(config.put, "k", 1))
-            _compare(f"get, {host}", partial(config.get, "k"))
+            _compare(f"get, {host}", partial(config.get, "k", max_age=math.inf))
 
 
 if __name__ == "__main__":

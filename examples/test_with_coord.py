@@ -6,6 +6,7 @@ behaves during failures. You can also run the tests with `python test_with_coord
 
 from __future__ import annotations
 
+import math
 import subprocess
 import sys
 from collections.abc import Callable
@@ -46,9 +47,9 @@ def workers(node: coord.Node) -> list[str]:
 def limit(node: coord.Node) -> int:
     """Return the latest limit. If the group does not respond in time, fall back to this process's local copy."""
     try:
-        found: int = node.config.get("limit", 100, linearizable=True, timeout=2.0)
+        found: int = node.config.get("limit", 100, timeout=2.0)
     except coord.Unavailable:
-        found = node.config.get("limit", 100)
+        found = node.config.get("limit", 100, max_age=math.inf)
     return found
 
 

@@ -1,6 +1,7 @@
 """Adds coord as a store to Patroni's test suite. A witness bootstraps the group, and each Patroni instance joins it."""
 
 import itertools
+import math
 import os
 import subprocess
 import sys
@@ -42,7 +43,7 @@ def install(store_controller, patroni_controller):
 
         def query(self, key, scope="batman", group=None):
             try:
-                return self.client.config.get(self.path(key, scope, group))
+                return self.client.config.get(self.path(key, scope, group), max_age=math.inf)
             except coord.Unavailable:
                 return None
 

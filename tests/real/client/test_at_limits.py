@@ -20,6 +20,7 @@ from real.client.entry_points import address_in, start
 from support.command_line import output
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
+from support.whole_map import all_keys
 
 Action = Callable[[], object]
 
@@ -211,12 +212,12 @@ def test_at_max_sessions(entry_point: str, directory: str, monkeypatch: pytest.M
             pass
         assert "max_sessions=16" in until(lambda: (why := here.health().ready()) and "starved" not in why and why)
         assert not here.wait_ready(0) and not here.wait_ready(0.05)
-        assert here.config.keys(linearizable=True) == []
+        assert all_keys(here.config, linearizable=True) == []
 
         others[0].stop()
         assert here.wait_ready()
         until(lambda: not here.health().ready(), "readiness")
-        assert first.config.keys(linearizable=True) == [], "a refused write took effect later"
+        assert all_keys(first.config, linearizable=True) == [], "a refused write took effect later"
         for call in calls.values():
             call()
         with here.election("election").lead(MAX_WAIT):

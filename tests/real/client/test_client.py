@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import signal
 import threading
@@ -252,7 +253,7 @@ def test_reads_are_monotonic_across_members(three: ClientGroup) -> None:
     def read() -> None:
         last = 0
         while not done.is_set():
-            found = client.config.get("k", 0)
+            found = client.config.get("k", 0, max_age=math.inf)
             if found < last:
                 problems.append((last, found))
             last = found
@@ -278,7 +279,7 @@ def test_a_client_reads_its_own_writes_on_every_member(three: ClientGroup) -> No
         client.config["k"] = number
         if number % 5 == 0:
             client.detach()
-        assert client.config["k"] == number
+        assert client.config.get("k", max_age=math.inf) == number
 
 
 def test_keys_come_without_their_values(three: ClientGroup, monkeypatch: pytest.MonkeyPatch) -> None:

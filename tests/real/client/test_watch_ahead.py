@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+
 import coord
 
 
@@ -9,7 +11,7 @@ def test_reads_do_not_wait_for_the_start_revision_of_a_watch(cfg: coord.ConfigMa
     revision = cfg.put("k", 1)
     watch = cfg.watch("k", from_revision=revision + 1000, timeout=0.5)
     assert list(watch) == []
-    assert cfg.get("k") == 1
+    assert cfg.get("k", max_age=math.inf) == cfg.get("k") == 1
     watch.close()
     assert cfg.get("k", linearizable=True) == 1
 

@@ -21,6 +21,7 @@ from support.command_line import error_line, output, run_forked
 from support.etcd_servers import Etcd
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT
+from support.whole_map import all_items
 
 #: Calls by qualified name. Each is given `timeout=0`.
 Calls = dict[str, Callable[..., Any]]
@@ -162,7 +163,7 @@ def check(here: coord.Coordinator, *, only_voter: bool = False, etcd: bool = Fal
         else:
             assert result, name
     here.config["last"] = 1  # follows any write that was sent
-    assert here.config.items(linearizable=True) == [("k", 1), ("last", 1)]
+    assert all_items(here.config, linearizable=True) == {"k": 1, "last": 1}
     assert here.barrier("barrier").wait(0) or not only_voter
     for name, call in (states(here) | attempts(here)).items():
         result = outcome(call)

@@ -14,6 +14,7 @@ from coord._features.calls.caller import caller_of
 from real.conformance.deployment import OPTIONS
 from real.conformance.holds import sync
 from support.waiting import MAX_WAIT, until
+from support.whole_map import all_keys
 
 COVERS = (coord.Node, coord.Client)
 
@@ -118,7 +119,7 @@ def test_an_open_handle_starts_at_first_use_and_again_after_a_stop(create, fork)
     with pytest.raises(coord.ClosedError, match="stopped"):
         here.config["kept"]
     with here:
-        assert here.config.keys(linearizable=True) == ["kept"]
+        assert all_keys(here.config, linearizable=True) == ["kept"]
         assert here.session.id != session and not hold.held()
         assert here.lock("lock").acquire().token > token
         assert here.wait(0) is False

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import enum
+import math
 import threading
 from collections.abc import MutableMapping
 from dataclasses import replace
@@ -374,7 +375,7 @@ def test_min_revision(entry, cfg):
     assert cfg["k"] == len(written), "a read failed after the invalid arguments"
 
 
-def test_the_age_of_plain_reads_is_bounded(cfg):
+def test_the_age_of_the_copy_is_bounded(cfg):
     cfg["k"] = 1
     assert cfg.get("k", max_age=MAX_WAIT) == 1
     until(lambda: 0.0 <= cfg.age() < 20.0, "a confirmed copy")
@@ -559,7 +560,7 @@ def test_reads_include_the_writes_of_others_on_request(cfg, other, key):
     for number, read in enumerate(reads):
         revision = other.config.put(key, number)
         assert read(revision) == number
-        assert cfg[key] == number, "a plain read never goes back"
+        assert cfg.get(key, max_age=math.inf) == number, "the copy never goes back"
         assert cfg.revision >= revision
 
 

@@ -19,6 +19,7 @@ from support.holds import take
 from support.node_group import STEADY
 from support.pages import blocks, forked_output, read
 from support.waiting import MAX_WAIT, until
+from support.whole_map import all_keys
 
 LAYOUT = Layout("coord")
 
@@ -154,7 +155,7 @@ UNSUPPORTED = {
 def test_unsupported_features_raise_at_the_call(alone, call):
     with pytest.raises(coord.Unsupported):
         UNSUPPORTED[call](alone)
-    assert alone.config.keys() == []
+    assert all_keys(alone.config) == []
 
 
 def test_other_programs_read_and_write_the_map(etcd):

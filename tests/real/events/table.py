@@ -75,14 +75,8 @@ EXEMPTIONS = [
     ),
     Exempt(
         "default",
-        "The process has a copy of the state, from which a plain read returns immediately.",
-        [
-            *(f"ConfigMap.{name}" for name in ("get", "entry", "entries", "items", "keys", "values")),
-            *("ConfigMap.snapshot", "ConfigMap.revision"),
-            *(f"ConfigMap.__{name}__" for name in ("getitem", "contains", "iter", "len")),
-            *(f"Party.{name}" for name in ("members", "__contains__", "__iter__", "__len__")),
-            *("Coordinator.status", "Counter.value", "Election.leader", "Shards.owners", *_WATCHES),
-        ],
+        "The process has a copy of the state, from which the call returns immediately.",
+        ["Coordinator.status", "Election.leader", "Shards.owners"],
         deployments=["postgresql"],
     ),
     Exempt(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import math
 import os
 import subprocess
 import sys
@@ -153,7 +154,7 @@ def test_async_reads_do_not_block_the_event_loop_while_the_database_is_away(conn
         disconnect(proxy, client)
         with monkeypatch.context() as patch:
             patch.setattr("coord.aio.bridge.Bridge.submit", lambda *arguments: pytest.fail("a thread was used"))
-            assert await here.config.get("k") == 1
+            assert await here.config.get("k", max_age=math.inf) == 1
         reads = asyncio.gather(
             here.config.get("k", linearizable=True),
             here.lock("lock").locked(),

@@ -26,6 +26,7 @@ from support.command_line import Process, error_line, output, parsed, run_forked
 from support.command_line import run as run_command
 from support.releases import RELEASE_0_3, unpack
 from support.waiting import LONG_WAIT, MAX_WAIT, until
+from support.whole_map import all_keys
 
 
 @pytest.fixture
@@ -193,7 +194,7 @@ def test_the_first_backup_format_loads(at, tmp_path, connect):
     keys = [key for key, record in state.store.range("")[1] if not record.session and not record.expires_at]
     output("snapshot", "restore", str(file), *at)
     assert keys
-    assert set(keys) <= set(connect().config.keys())
+    assert set(keys) <= set(all_keys(connect().config))
 
 
 @pytest.mark.slow

@@ -15,6 +15,7 @@ from coord.testing import in_memory
 from support.checkout import search_path
 from support.pages import blocks, read
 from support.waiting import until
+from support.whole_map import all_keys
 
 TIMEOUT = 60.0
 #: Nothing listens there.
@@ -35,7 +36,7 @@ def test_each_block_has_an_empty_group(kind, tmp_path):
     job = here.once("daily", key="today")(lambda: "ran")
     for _ in range(2):
         with in_memory(here) as other:
-            assert here.config.entries() == []
+            assert all_keys(here.config) == []
             assert (job(), job()) == ("ran", None)
             here.config["k"] = 1
             assert other.config["k"] == 1

@@ -22,6 +22,7 @@ import coord
 from real.transactions.outages import at_every_step, disconnect, transact_with_outage
 from support.databases import make_sqlite, read, run, write
 from support.waiting import MAX_WAIT
+from support.whole_map import all_keys
 
 POOL = {"pool": {"min_size": 1, "max_size": 1}}
 
@@ -119,7 +120,7 @@ def test_an_abort_in_a_hook_is_not_mistaken_for_an_abort_of_the_outer_transactio
     aborting = partial(transact, here, one, "inner", then=lambda: one.set_rollback(True))
     with pytest.raises(RuntimeError, match="has committed"):
         transact(here, one, key, then=lambda: one.on_commit(aborting))
-    assert here.config.keys() == [key]
+    assert all_keys(here.config) == [key]
 
 
 def test_a_second_sqlite_alias_takes_part_with_best_effort(here, add_alias, tmp_path):

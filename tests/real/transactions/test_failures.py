@@ -24,6 +24,7 @@ from support.databases import connect, make_sqlite, run, write
 from support.fork_server import run_forked
 from support.simulated_databases import Database
 from support.waiting import MAX_WAIT
+from support.whole_map import all_keys
 
 
 @pytest.mark.parametrize("on_fork", ["attach", "raise"])
@@ -183,7 +184,7 @@ def test_a_task_ends_its_transaction_itself(here):
 
     asyncio.run(main("rollback"))
     asyncio.run(main("commit"))
-    assert here.config.keys() == ["commit"]
+    assert all_keys(here.config) == ["commit"]
 
 
 def test_the_check_for_a_recovering_worker_respects_the_timeout(tmp_path, monkeypatch):

@@ -23,6 +23,7 @@ from real.transactions.in_doubt import Row, leave_in_doubt
 from support.command_line import error_line, output, parsed
 from support.databases import dsn
 from support.waiting import MAX_WAIT, until
+from support.whole_map import all_keys
 
 on_sqlite = pytest.mark.parametrize("database", ["sqlite"], indirect=True)
 
@@ -102,7 +103,7 @@ def test_asyncio(here, database, key):
         assert await node.transactions.in_doubt() == []
 
     asyncio.run(main())
-    assert here.config.keys() == [f"{key}{number}" for number in range(5)]
+    assert all_keys(here.config) == [f"{key}{number}" for number in range(5)]
     assert all(map(database.has, here.config.keys()))
     assert not database.has(key)
 

@@ -17,6 +17,7 @@ from coord.testing import check_participant
 from real.transactions.cases import SQLITE_MODES, on, on_postgres, transact
 from support.databases import Postgres, connect, dsn, make_sqlite, read, run, write
 from support.simulated_databases import Database
+from support.whole_map import all_keys
 
 SQLITE_MODES += [{"autocommit": True}, {"autocommit": False}] * (sys.version_info >= (3, 12))
 
@@ -151,7 +152,7 @@ def test_sqlite_in_every_mode(here, tmp_path, settings, journal):
         assert caught.value.participants == ("one",)
         assert (within, run(connection, "PRAGMA synchronous")) == ([2 if journal == "wal" else 3], [2])
         assert connection.in_transaction == was_open
-        assert (run(connection, "SELECT key FROM rows"), here.config.keys()) == ([b"done", b"early"], ["done"])
+        assert (run(connection, "SELECT key FROM rows"), all_keys(here.config)) == ([b"done", b"early"], ["done"])
         run(connection, "SAVEPOINT mine")
         write(connection, "open")
         with pytest.raises(coord.ConfigurationError, match="rollback"):

@@ -18,6 +18,7 @@ from real.transactions.cases import SQLITE_MODES, transact
 from real.transactions.in_doubt import Row
 from support.databases import make_sqlite, run, write
 from support.simulated_databases import Database
+from support.whole_map import all_keys
 
 DUPLICATE = "INSERT OR ROLLBACK INTO rows VALUES ('first')"
 
@@ -84,7 +85,7 @@ def test_the_original_error_is_raised(here, connection, fail, message):
     with pytest.raises(sqlite3.Error, match=message):
         transact(here, connection, "first", then=fail_and_roll_back)
     transact(here, connection, "later")
-    assert run(connection, "SELECT key FROM rows") == here.config.keys() == ["before", "later"]
+    assert run(connection, "SELECT key FROM rows") == all_keys(here.config) == ["before", "later"]
 
 
 def test_the_application_may_translate_the_error(here, connection):
@@ -159,7 +160,7 @@ def test_a_commit_after_the_rollback_is_reported(here, connection, ending):
 
     with pytest.raises(coord.HeuristicMixed, match="later statements"):
         transact(here, connection, "first", then=write_in_handler)
-    assert (run(connection, "SELECT key FROM rows"), here.config.keys()) == (["second"], [])
+    assert (run(connection, "SELECT key FROM rows"), all_keys(here.config)) == (["second"], [])
 
 
 @pytest.mark.parametrize(

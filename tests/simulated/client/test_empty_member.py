@@ -1,6 +1,8 @@
-"""A member without data does not answer from its empty copy while it can reach its group."""
+"""A member without data does not answer from its empty copy."""
 
 from __future__ import annotations
+
+import math
 
 import pytest
 
@@ -43,18 +45,20 @@ def test_a_read_waits_for_a_slow_connection(group, read):
     assert MEMBER_READS[read](group["c"])
 
 
-def test_a_read_sees_the_empty_copy_only_until_the_group_is_reached(group, monkeypatch):
+@pytest.mark.parametrize("max_age", [None, math.inf])
+def test_a_read_never_sees_the_empty_copy(group, monkeypatch, max_age):
     config = group["c"].config
-    assert config.get("flag") is None
+    with pytest.raises(coord.Unavailable):
+        config.get("flag", max_age=max_age)
     monkeypatch.setattr(follower, "follow_commit", lambda *arguments: None)  # it gets heartbeats, but applies nothing
     group.heal()
     group.run(1)
     started_at = group.now
     with pytest.raises(coord.Unavailable, match="has no data yet"):
-        config.get("flag", timeout=5)
+        config.get("flag", timeout=5, max_age=max_age)
     assert group.now - started_at == pytest.approx(5)
     monkeypatch.undo()
-    assert config.get("flag") is True
+    assert config.get("flag", max_age=max_age) is True
 
 
 @pytest.mark.parametrize("caches", [[], [""]])

@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 import coord
-from coord._features.config import config_map
+from coord._features.config import config_map, listings
 from coord.testing import Group
 
 pytestmark = pytest.mark.quick
@@ -64,8 +64,8 @@ def test_updates_of_many_contested_keys_succeed_with_bounded_memory(monkeypatch:
 
 def test_a_long_listing_is_complete_and_yields_the_gil(monkeypatch: pytest.MonkeyPatch) -> None:
     yield_gil = Mock()
-    monkeypatch.setattr(config_map, "STRIDE", 2)
-    monkeypatch.setattr(config_map, "yield_gil", yield_gil)
+    monkeypatch.setattr(listings, "STRIDE", 2)
+    monkeypatch.setattr(listings, "yield_gil", yield_gil)
     with Group(members=1, virtual=True) as group:
         config = group.leader().config
         for key in "edcba":

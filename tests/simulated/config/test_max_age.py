@@ -1,5 +1,7 @@
 """`age()` is an upper bound on the staleness of a member's copy, and `max_age` holds."""
 
+import math
+
 import pytest
 
 from coord import Options, TooStale
@@ -32,7 +34,7 @@ def test_frames_that_waited_during_a_pause_do_not_make_the_copy_fresh(seed):
         group.run(5)
         group.resume(follower)
         group.run(0.2)
-        assert follower.config["mode"] == "old"
+        assert follower.config.get("mode", max_age=math.inf) == "old"
         assert follower.config.age() >= group.now - written
         started_at = group.now
         with pytest.raises(TooStale):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 
 import pytest
@@ -70,16 +71,17 @@ def test_nonblocking_calls_do_not_wait_without_a_majority(group: Group) -> None:
     assert alone.lock("x").acquire(blocking=False)
 
 
-def test_the_first_read_after_a_start_is_not_stale(group: Group) -> None:
+@pytest.mark.parametrize("max_age", [None, math.inf])
+def test_the_first_read_after_a_start_is_not_stale(group: Group, max_age: float | None) -> None:
     back, other = followers(group)
     other.config["flag"] = "old"
     group.wait_converged()
     group.kill(back)
     other.config["flag"] = "new"
-    assert group.restart(back.name).config.get("flag", "DEFAULT") == "new"
+    assert group.restart(back.name).config.get("flag", "DEFAULT", max_age=max_age) == "new"
 
 
-def test_without_a_majority_the_first_read_returns_the_local_copy(group: Group) -> None:
+def test_without_a_majority_a_first_read_with_max_age_returns_the_local_copy(group: Group) -> None:
     back, other = followers(group)
     other.config["flag"] = "old"
     other.config["later"] = "so that all have noted on disk that the flag is committed"
@@ -88,9 +90,11 @@ def test_without_a_majority_the_first_read_returns_the_local_copy(group: Group) 
     for node in list(group.running):
         group.kill(node)
     node, started_at = group.restart(back.name), group.now
-    assert node.config["flag"] == "old"
+    assert node.config.get("flag", max_age=math.inf) == "old"
     assert started_at + 1.0 <= group.now < started_at + 1.5
-    assert node.config["flag"] == "old" and group.now < started_at + 1.5, "only the first read may wait"
+    assert node.config.get("flag", max_age=math.inf) == "old" and group.now < started_at + 1.5, (
+        "only the first read may wait"
+    )
     assert not node.wait_ready(1.0)
 
 
@@ -106,7 +110,7 @@ def test_a_first_read_in_a_later_outage_does_not_blame_the_startup(
     group.run(10.0)
     group.partition([node])
     group.run(10.0)
-    assert node.config["flag"] == "old"
+    assert node.config.get("flag", max_age=math.inf) == "old"
     logs.flush(MAX_WAIT)
     assert "since startup" not in caplog.text
 

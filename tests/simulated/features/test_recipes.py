@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import math
 import threading
 from collections.abc import Callable, Iterator
 from dataclasses import replace
@@ -166,7 +167,7 @@ def test_a_partitioned_member_expires_and_rejoins(group: Group) -> None:
     assert view.members(linearizable=True) == {node.name: "v"}
     group.partition([node])
     group.wait_until(lambda: not len(view), 3 * TTL, "the member's session to end")
-    assert len(party) == 1, "a partitioned member cannot see its own expiry"
+    assert len(party.members(max_age=math.inf)) == 1, "a partitioned member cannot see its own expiry"
     group.heal()
     group.wait_until(lambda: view.members() == {node.name: "v"}, 30, "the member to rejoin")
 

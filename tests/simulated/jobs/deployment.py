@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass, replace
 from datetime import datetime
 
@@ -15,6 +16,7 @@ from coord._features.jobs.timer import TIMER
 from coord._reporting.job_index import job_summaries
 from coord.testing import Group
 from support.production import with_follower_commit
+from support.whole_map import all_keys
 
 MINUTE, HOUR, DAY = 60, 3600, 86_400
 #: The longest jump in time. Timers run after each, so that they can renew their keys.
@@ -132,11 +134,12 @@ class Deployment:
         return [run.due for run in self.runs if run.name == name]
 
     def keys(self, prefix=""):
-        return self.group.leader().config.keys(prefix)
+        config = self.group.leader().config
+        return config.keys(prefix, max_age=math.inf) if prefix else all_keys(config, max_age=math.inf)
 
     def timetables(self, name="job"):
         """Return the values from which members compute the metrics and the alert."""
-        return [value for _, value in self.group.leader().config.items(f"coord/schedule/{name}/")]
+        return [value for _, value in self.group.leader().config.items(f"coord/schedule/{name}/", max_age=math.inf)]
 
     def overdue(self):
         """Return the seconds by which the Raft leader reports the only schedule as overdue."""

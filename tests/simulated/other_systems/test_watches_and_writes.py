@@ -5,6 +5,8 @@ Each test is named after the bug, and checks that coord behaves differently.
 
 from __future__ import annotations
 
+import math
+
 import pytest
 
 import coord
@@ -55,7 +57,7 @@ def test_pr_15274_and_15515_a_watch_repeats_itself_or_goes_back_across_a_snapsho
         for key in {key for key, _ in seen}:
             revisions = [revision for name, revision in seen if name == key]
             assert revisions == sorted(set(revisions)), f"the revisions of {key} decreased or repeated: {revisions}"
-        newest = {key: entry.revision for key in victim.config if (entry := victim.config.entry(key)) is not None}
+        newest = {entry.key: entry.revision for entry in victim.config.entries(max_age=math.inf)}
         assert {key: max(r for name, r in seen if name == key) for key in newest} == newest
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -30,6 +31,10 @@ def group(make: Callable[..., Group]) -> Group:
     return make()
 
 
+def local_keys(node: coord.Node) -> list[str]:
+    return node.config.keys(max_age=math.inf)
+
+
 class GroupCases:
     """The module of each subclass defines the fixture `virtual`."""
 
@@ -38,7 +43,7 @@ class GroupCases:
         leader, follower = group.leader(), group.followers()[0]
         for number in range(200):
             follower.config["k"] = number
-            assert leader.config["k"] == number
+            assert leader.config.get("k", max_age=math.inf) == number
 
     def test_members_are_nodes_and_share_a_map(self, group: Group) -> None:
         assert group.names == ("a", "b", "c")
@@ -132,7 +137,7 @@ class GroupCases:
         new = group.leader()
         assert new.name != old.name
         new.config["k"] = "written"
-        assert old.config.get("k") is None, "the partitioned member must not see the write"
+        assert old.config.get("k", max_age=math.inf) is None, "the partitioned member must not see the write"
         with pytest.raises(coord.Unavailable):
             old.config.get("k", linearizable=True, timeout=0.2)
         group.heal()
@@ -165,7 +170,7 @@ class GroupCases:
         new = group.leader()
         assert new.name != old.name
         new.config["k"] = 2
-        assert old.config["k"] == 1, "a paused member must serve reads from its stale replica"
+        assert old.config.get("k", max_age=math.inf) == 1, "a paused member must serve its stale replica on request"
         with pytest.raises(coord.CoordError):
             old.config.put("k", 3, timeout=0.05)
         group.resume(old)
@@ -189,28 +194,27 @@ class GroupCases:
         worker.config.put("workers/1", True, ephemeral=True)
         worker.config["stays"] = 1
         group.lose_lock_now(worker)
-        assert ["workers/1" in node.config for node in group.running] == [False, False, False]
-        assert all("stays" in node.config for node in group.running)
+        assert [local_keys(node) for node in group.running] == [["stays"]] * 3
         worker.config.put("workers/1", True, ephemeral=True)
         group.lose_lock_now(worker)
-        assert "workers/1" not in worker.config, "the next session can be ended as well"
+        assert "workers/1" not in local_keys(worker), "the next session can be ended as well"
 
     def test_a_session_lost_during_a_partition_ends_everywhere_except_at_its_owner(self, group: Group) -> None:
         worker = group.followers()[0]
         worker.config.put("workers/1", True, ephemeral=True)
         group.partition([worker])
         group.lose_lock_now(worker)
-        assert ["workers/1" in node.config for node in group.running if node is not worker] == [False, False]
-        assert "workers/1" in worker.config
+        assert ["workers/1" in local_keys(node) for node in group.running if node is not worker] == [False, False]
+        assert "workers/1" in local_keys(worker)
         group.heal()
-        group.wait_until(lambda: "workers/1" not in worker.config)
+        group.wait_until(lambda: "workers/1" not in local_keys(worker))
 
     def test_a_session_of_a_killed_member_can_be_lost_once(self, group: Group) -> None:
         worker = group.followers()[0]
         worker.config.put("workers/1", True, ephemeral=True)
         group.kill(worker)
         group.lose_lock_now(worker)
-        assert "workers/1" not in group.leader().config
+        assert "workers/1" not in local_keys(group.leader())
         with pytest.raises(RuntimeError, match="has no session"):
             group.lose_lock_now(worker)
 

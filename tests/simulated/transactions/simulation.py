@@ -5,6 +5,7 @@ Some databases are shared by all hosts. Each host also has its own database, whi
 
 from __future__ import annotations
 
+import math
 import random
 from collections import Counter
 from contextlib import closing, contextmanager, suppress
@@ -217,13 +218,13 @@ class CommitSimulation:
         self.seen[reported] += 1
 
     def add_one(self, node, tx):
-        entry = node.config.entry("counter")
+        entry = node.config.entry("counter", max_age=math.inf)
         tx.require_revision("counter", entry.revision if entry else coord.ABSENT)
         tx.put("counter", number := entry.value + 1 if entry else 1)
         return number
 
     def count(self, node):
-        if self.rng.random() < 0.5 and (entry := node.config.entry("counter")):
+        if self.rng.random() < 0.5 and (entry := node.config.entry("counter", max_age=math.inf)):
             node.config.compare_and_set("counter", number := entry.value + 1, revision=entry.revision)
         else:
             with node.config.transaction() as tx:

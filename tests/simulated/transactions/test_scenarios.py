@@ -16,6 +16,7 @@ from coord._platform import logs
 from coord.testing import Group
 from coord.testing.participants import HookedParticipant
 from support.simulated_databases import Database
+from support.whole_map import all_items
 
 
 @pytest.fixture
@@ -115,7 +116,7 @@ def test_ephemeral_keys_of_an_intent_end_with_its_session(group):
     tx.put("plain", 1)
     assert tx.commit() == 0
     recover(group, database)
-    assert group["b"].config.items() == [("plain", 1)]
+    assert all_items(group["b"].config) == {"plain": 1}
 
 
 def test_a_blocked_transaction_resolves_an_abandoned_intent_on_its_database(group):

@@ -47,7 +47,8 @@ class Steward:
             return
         if leads:
             self._check_members(handle, status)
-        if ESTABLISHED not in handle.config:
+        # Every member checks repeatedly, so the reads that rarely lead to a change use its own copy.
+        if handle.config.entry(ESTABLISHED, max_age=math.inf) is None:
             names = [member.name for member in status.members]
             handle.config.compare_and_set(ESTABLISHED, names, revision=coord.ABSENT)
 
@@ -112,7 +113,7 @@ class Steward:
         """
         if status.leader is None or time.monotonic() < self._next_bid:
             return False
-        keys = handle.config.items("/")
+        keys = handle.config.items("/", max_age=math.inf)
         primaries = [value for key, value in keys if key.endswith("/leader")]
         patronis = {key.rpartition("/members/")[2] for key, _ in keys if "/members/" in key}
         voters = [member.name for member in status.members if member.voter]

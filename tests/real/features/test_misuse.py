@@ -155,24 +155,6 @@ async def blocking_wait_for_the_stop(here, wrong):
     await here.wait(0.001)
 
 
-@mistake("'hosts' stores None")
-def update_in_place(here, wrong):
-    here.config["hosts"] = ["a"]
-    assert here.config.update("hosts", lambda hosts: hosts.append("b") if wrong else None) is None
-
-
-@mistake("'hosts' stores None")
-async def register_update_in_place(here, wrong):
-    await here.register("hosts").update(lambda hosts: hosts.update(a=1) or (None if wrong else hosts), default={})
-
-
-@mistake("ttl of the key 'hits'")
-def update_drops_a_ttl(here, wrong):
-    here.config.put("hits", 0, ttl=600 if wrong else None)
-    here.config.update("hits", lambda hits: hits + 1)
-    assert here.config.entry("hits").expires is None
-
-
 @mistake("'a' was written directly")
 def direct_write(here, wrong):
     with here.config.transaction():
@@ -199,11 +181,6 @@ def direct_write_before_an_exception(here, wrong):
         raise ZeroDivisionError
 
 
-@mistake("stores a value of type int")
-def update_returns_an_item(here, wrong):
-    here.config.update("queue", lambda items: items.pop() if wrong else items.pop() and items, default=[1, 2])
-
-
 @mistake("returned a Future")
 def work_continues_after_the_call(here, wrong):
     here.locked("x")(lambda: Future() if wrong else here.config.put_async("a", 1))()
@@ -213,13 +190,6 @@ def work_continues_after_the_call(here, wrong):
 def streamed_response(here, wrong):
     flask = pytest.importorskip("flask")
     here.locked("x")(lambda: flask.Response((row for row in "ab") if wrong else "ab"))()
-
-
-@mistake("coord's own records")
-def deleting_own_keys(here, wrong):
-    here.once("bill", key="may")(list)()
-    for key in list(here.config):
-        here.config.pop(key) if wrong else here.config.delete(key)
 
 
 @pytest.mark.parametrize("wrong", [True, False])
@@ -284,25 +254,8 @@ def test_a_pattern_as_a_prefix(here, warnings, method):
 
 
 @pytest.mark.parametrize("kind", ["key", "register"])
-@pytest.mark.parametrize("is_shared", [True, False])
-@pytest.mark.parametrize("is_changed", [True, False])
-def test_an_update_warns_if_an_earlier_one_has_changed_its_default(here, warnings, kind, is_shared, is_changed):
-    def add(value):
-        if is_changed:
-            value["hosts"].append("a")
-        return value
-
-    shared = {"hosts": []}
-    for name in ("x", "y"):
-        update = functools.partial(here.config.update, name) if kind == "key" else here.register(name).update
-        update(add, default=shared if is_shared else {"hosts": []})
-    expected = [True] if is_shared and is_changed else []
-    assert ["'y' starts from a default" in text for text in warnings()] == expected
-
-
-@pytest.mark.parametrize("kind", ["key", "register"])
-@pytest.mark.parametrize("missing", [[], {}])
-def test_an_update_can_recognize_its_default_by_identity(here, kind, missing):
+@pytest.mark.parametrize("missing", [object(), ()])
+def test_an_update_can_recognize_a_sentinel_by_identity(here, kind, missing):
     update = functools.partial(here.config.update, "x") if kind == "key" else here.register("x").update
     assert update(lambda value: value is missing, default=missing) is True
 

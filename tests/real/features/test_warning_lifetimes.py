@@ -165,7 +165,7 @@ def blocking_call_of_an_async_method():
     ("new_cause", "text", "logger"),
     [
         (denied_announcement, "runs schedules", "coord.jobs"),
-        (read_of_an_empty_copy, "reads see an empty copy", "coord.config"),
+        (read_of_an_empty_copy, "this member has no data", "coord.config"),
         (fork_of_the_master, "keeps running in uWSGI's master", "coord.host"),
         (blocking_call_of_an_async_method, "returns a coroutine", "coord.jobs"),
     ],

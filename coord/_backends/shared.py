@@ -10,6 +10,7 @@ from dataclasses import replace
 from typing import Literal
 
 from coord._backends.client import ClientBackend, process_name
+from coord._backends.directory_users import DirectoryUser
 from coord._backends.discovery import with_name
 from coord._backends.elastic_host import ElasticHost, ElasticSelector
 from coord._backends.helper import Helper
@@ -90,6 +91,7 @@ class SharedBackend(ClientBackend):
         self._host: Host | None = None
         #: The liveness lock. It shows the member when this process has exited, even if its PID is reused.
         self._liveness: LivenessLock | None = None
+        self._user: DirectoryUser | None = None
         self._has_metrics = False
         self._publisher: Publisher | None = None
         if healthcheck is not None:
@@ -158,6 +160,8 @@ class SharedBackend(ClientBackend):
         try:
             self._host.start(timeout)
             self._liveness = LivenessLock(self._data_dir, self._caller.owner.rpartition("~")[2], NEWEST)
+            if not self.config.voters:
+                self._user = DirectoryUser(self._data_dir, self._host.incarnation, self._caller.options.session_ttl)
             super().begin_lifetime(max(0.0, deadline - clock()))
         except BaseException as error:
             stops_member = self._host.member is not None
@@ -191,11 +195,12 @@ class SharedBackend(ClientBackend):
             super()._close(max(0.0, deadline - reserve - clock()))
         finally:
             host.stop(max(0.0, deadline - clock()))
-            if self._liveness is not None and self._work_over:
-                self._liveness.release()
+            for lock in (self._liveness, self._user):
+                if lock is not None and self._work_over:
+                    lock.release()
 
     def forget_lifetime(self, forked: bool) -> None:
-        self._host = self._liveness = self._publisher = None
+        self._host = self._liveness = self._user = self._publisher = None
         if forked:
             self.needs_metrics = False  # a child starts lazily
         self._take_name(process_name(self._stem) if forked else self._caller.name)
@@ -228,6 +233,8 @@ class SharedBackend(ClientBackend):
     def _build(self, loop: Loop, rng: random.Random) -> Remote:
         assert self._host is not None, "the host has not been started"
         remote = super()._build(loop, rng)
+        if self._user is not None:
+            loop.periodic_tasks.append(self._user.touch)
         selector = ElasticSelector if self.config.voters else HostSelector
         connection = remote.connection
         connection.selector = selector(self._attach, rng, self._host)

@@ -40,23 +40,34 @@ class Record(NamedTuple):
 class ProcessLock(LockFile):
     """A lock file in this user's temporary directory, acquired on construction."""
 
-    def __init__(self, name: str, content: str) -> None:
-        """Create the lock with a unique name and one line of content. A failure is only logged."""
+    #: The end of the message that is logged if the file cannot be created.
+    _consequence = (
+        "If this process is killed, its locks will pass on only after its session expires. Set TMPDIR to a writable "
+        "directory to avoid that wait."
+    )
+
+    def __init__(self, name: str, content: str, directory: str = "") -> None:
+        """Create the lock with a unique name and one line of content. A failure is only logged.
+
+        `directory` replaces the default, which depends on TMPDIR.
+        """
         super().__init__()
         self._touched_at = clock()
+        self._header = ""
         try:
-            directory = own_directory(_directory(), create=True)
+            directory = own_directory(directory or _directory(), create=True)
             _sweep(directory)
             file_id = self.acquire(os.path.join(directory, name), os.O_EXCL)
-            self.write(f"{_stamp(file_id)}\n{_booted_at()}\n{content}\n".encode())
+            self._header = f"{_stamp(file_id)}\n{_booted_at()}\n"
+            self.rewrite(content)
         except OSError as error:
             self.release()
             reraise_interrupt(error)
-            _log.info(
-                "Cannot create a lock file: %s. If this process is killed, its locks will pass on only after its "
-                "session expires. Set TMPDIR to a writable directory to avoid that wait.",
-                error,
-            )
+            _log.info("Cannot create a lock file: %s. %s", error, self._consequence)
+
+    def rewrite(self, content: str) -> None:
+        """Replace the content with a line that is at least as long. Raises OSError if the lock is not held."""
+        self.write(f"{self._header}{content}\n".encode())
 
     def touch(self) -> None:
         """Keep the file's modification time recent. Call this periodically."""
@@ -66,20 +77,20 @@ class ProcessLock(LockFile):
                 os.utime(self.path)
 
 
-def read(name: str) -> Record | None:
+def read(name: str, directory: str = "") -> Record | None:
     """Return the state of a lock, or None if its file is missing, incomplete, a copy, or from another machine."""
     with ignoring(OSError, ValueError):
-        found = probe(os.path.join(own_directory(_directory()), name))
+        found = probe(os.path.join(own_directory(directory or _directory()), name))
         stamp, booted_at, content, _ = found.data.decode().split("\n")
         if stamp == _stamp(found.file_id):
             return Record(found.is_held, abs(float(booted_at) - _booted_at()) <= _BOOT_TOLERANCE, content)
     return None
 
 
-def names(prefix: str) -> set[str]:
+def names(prefix: str, directory: str = "") -> set[str]:
     """Return the names of the held and free locks that start with `prefix`."""
     with ignoring(OSError):
-        return {name for name in os.listdir(own_directory(_directory())) if name.startswith(prefix)}
+        return {name for name in os.listdir(own_directory(directory or _directory())) if name.startswith(prefix)}
     return set()
 
 
@@ -102,6 +113,11 @@ def _sweep(directory: str) -> None:
         for entry in sorted(entries, key=lambda entry: entry.stat().st_mtime)[: -_FILES_MAX // 2]:
             with ignoring(OSError):
                 probe(entry.path, remove_if_free=True)
+
+
+def fixed_directory() -> str:
+    """Return a directory for locks that all of this user's processes find, whatever their TMPDIR."""
+    return _directory() if sys.platform == "win32" else f"/tmp/coord-users-{user_id()}"
 
 
 def _directory() -> str:

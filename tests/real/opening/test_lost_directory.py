@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import os
 import shutil
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 import coord
 from real.opening.fixtures import SMALL, Opener
+from support.node_group import QUICK
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
 
@@ -21,10 +23,103 @@ def test_all_handles_lose_their_locks(directory: Path, opened: Opener) -> None:
     until(lambda: not any(hold and hold.held() for hold in holds), "both handles have lost their locks")
     # A new member in that directory forms another group, which the old handles must not mistake for theirs.
     late = opened()
-    assert late.lock("one's").acquire()
+    late.config["x"] = 0
     for before in (one, other):
         with pytest.raises(coord.StorageError, match="deleted, moved or replaced"):
             before.config.put("x", 1, timeout=MAX_WAIT)
+
+
+def is_gated(here: coord.Coordinator) -> bool:
+    """Return whether the group refuses a lock that it has never granted. With `SMALL`, that wait outlasts the test."""
+    return here.lock("job").acquire(blocking=False) is None
+
+
+@pytest.mark.parametrize("how", ["worker", "helper", "Node"])
+def test_a_new_group_waits_for_the_holders_of_a_deleted_directory(harness, opened: Opener, how: str) -> None:
+    """The old process is paused, so it cannot notice the loss. It has another TMPDIR."""
+    host = harness.host("old")
+    make = "coord.Node(**settings).start()" if how == "Node" else "coord.open(**settings)"
+    settings = {"data_dir": str(host.data_dir), **({"mode": "process"} if how == "helper" else {})}
+    options = "coord.Options(session_ttl=300)"
+    script = f"import coord; settings = dict({settings}, options={options}); here = {make}"
+    old = host.start("-c", f"{script}; print(here.lock('job').acquire().token, flush=True); input()")
+    old.read()
+    old.pause()
+    host.data_dir.rename(host.directory / "deleted")
+    new = opened(data_dir=host.data_dir, options=QUICK)
+    new.config["works"] = True
+    assert is_gated(new)
+
+
+def test_the_wait_covers_a_worker_that_has_outlived_its_member(directory: Path, opened: Opener) -> None:
+    one, other = opened(), opened()
+    other.lock("job").acquire()
+    os.rename(directory / "data", directory / "deleted")
+    one.stop(0.0)
+    new = opened()
+    assert is_gated(new)
+    for here in (other, new):
+        here.stop(0.0)
+    assert is_gated(opened()), "the wait is stored in the log"
+
+
+def test_the_wait_covers_the_clients_of_a_member_that_has_stopped(directory: Path) -> None:
+    address = next(free_addresses())
+    settings = {"bind": address, "data_dir": directory / "data", "options": SMALL, "registry": None}
+    with coord.Node("a", **settings):
+        os.rename(directory / "data", directory / "deleted")
+    with coord.Node("a", **settings) as new:
+        assert is_gated(new)
+
+
+@pytest.mark.parametrize("names", ["abc", "ab"])
+def test_a_fixed_group_waits_if_all_of_its_directories_are_deleted(directory: Path, opened: Opener, names: str) -> None:
+    """Without one of its members, the group stays at a protocol version that has no gate."""
+    peers = dict(zip("abc", free_addresses(), strict=False))
+
+    def start_all() -> list[coord.Coordinator]:
+        settings = {
+            "peers": peers,
+            "expect": len(names),
+            "options": replace(SMALL, heartbeat=0.05, election_timeout=(0.3, 0.6)),
+        }
+        return [opened(name, data_dir=directory / name, bind=peers[name], **settings) for name in names]
+
+    old = start_all()
+    old[0].lock("job").acquire()
+    for name in names:
+        os.rename(directory / name, directory / f"{name}.deleted")
+    for here in old:
+        here.stop(0.0)
+    new = start_all()
+    new[0].config["works"] = True
+    assert is_gated(new[0])
+    for here in new:
+        here.stop(0.0)
+
+
+def test_locks_are_granted_with_higher_tokens_after_the_wait(directory: Path, opened: Opener) -> None:
+    old = opened(options=QUICK)
+    hold = old.lock("job").acquire()
+    token = hold.token
+    os.rename(directory / "data", directory / "deleted")
+    assert opened().lock("job").acquire(timeout=MAX_WAIT).token > token
+    assert not hold.held()
+
+
+@pytest.mark.parametrize("end", ["stop", "kill"])
+def test_a_new_group_does_not_wait_for_processes_that_have_ended(harness, opened: Opener, end: str) -> None:
+    host = harness.host("old")
+    script = f"import coord; here = coord.open(data_dir={str(host.data_dir)!r}); hold = here.lock('job').acquire()"
+    old = host.start("-c", f"{script}; print(hold.token, flush=True); input()")
+    token = int(old.read())
+    host.data_dir.rename(host.directory / "deleted")
+    if end == "kill":
+        old.kill()
+    else:
+        old.send()
+        old.wait()
+    assert opened(data_dir=host.data_dir).lock("job").acquire(blocking=False).token > token
 
 
 def test_a_node_stops_and_restarts_once_the_directory_is_back(directory: Path) -> None:

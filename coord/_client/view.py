@@ -174,6 +174,10 @@ class GroupView(Protocol):
         """Return whether `config` reads a copy that has had the group's data, however long ago. Never blocks."""
         ...
 
+    def await_data(self, timeout: float | None) -> None:
+        """Wait while the copy is loading its first data. Return without data if the group is known to be away."""
+        ...
+
     def is_cached(self, text: str) -> bool:
         """Return whether `Client(cache=...)` covers the key or prefix `text`."""
         ...

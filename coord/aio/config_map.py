@@ -330,7 +330,7 @@ class ConfigMap:
         bridge, caller = self._bridge, self._bridge.caller
         if not caller.is_deferred and min_revision is None:
             loop = caller.running_loop()
-            if isinstance(view := caller.view, LocalView):
+            if isinstance(view := caller.view, LocalView) and view.has_data():
                 loop.check()
                 if linearizable or (max_age is None and not view.is_sole_copy):
                     timeout = in_seconds(timeout)

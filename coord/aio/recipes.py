@@ -51,7 +51,8 @@ class Party:
         max_age: float | timedelta | None = None,
     ) -> dict[str, Any]:
         """Return a dict that maps each party member's name to its value, read at a single revision."""
-        return await read_on_thread(self._bridge, self.sync.members, self.sync._prefix, linearizable, timeout, max_age)
+        prefix = party.prefix_of(self.name)
+        return await read_on_thread(self._bridge, self.sync.members, prefix, linearizable, timeout, max_age)
 
     def watch(
         self, callback: Callable[[dict[str, Any]], object], *, max_age: float | timedelta | None = None
@@ -155,11 +156,12 @@ class Counter:
 
     async def value(self) -> int:
         """Return the current value."""
-        return await read_on_thread(self._bridge, self.sync._read, self.sync._key)
+        return await read_on_thread(self._bridge, partial(counter.read, self.sync), counter.key_of(self.name))
 
     async def get(self, *, timeout: float | timedelta | None = None, max_age: float | timedelta | None = None) -> int:
         """Return the current value, or one that is at most `max_age` seconds old."""
-        return await read_on_thread(self._bridge, self.sync._read, self.sync._key, max_age is None, timeout, max_age)
+        read = partial(counter.read, self.sync)
+        return await read_on_thread(self._bridge, read, counter.key_of(self.name), max_age is None, timeout, max_age)
 
     async def add(self, n: int = 1, *, timeout: float | timedelta | None = None) -> int:
         """Add `n` atomically, and return the sum. A cancelled call may still take effect."""

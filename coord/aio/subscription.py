@@ -116,6 +116,8 @@ class AsyncFeed(Generic[C]):
         try:
             if self._always_retries:
                 check_known_outage(self._bridge.caller)
+            else:
+                self._bridge.caller.lifecycle.outlast_outage(self._bridge.caller.serving.calls_outlast_outage)
             # Without retries, a callback gets no second attempt.
             self._bridge.caller.await_start(None if self._always_retries else -1)
             source = self._open()

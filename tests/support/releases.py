@@ -16,8 +16,9 @@ RELEASE_0_6 = "5d46b456"
 RELEASE_0_7 = "d8cd1074"
 RELEASE_0_8 = "f04581b5"
 RELEASE_0_9 = "fdd63c73"
+RELEASE_0_10 = "ee65228b"
 #: The release before the changelog's first section, to which users must be able to roll back.
-PREVIOUS = RELEASE_0_9
+PREVIOUS = RELEASE_0_10
 #: The newest protocol version of each release.
 RELEASES = {
     "c4cdd0d": 1,
@@ -32,6 +33,7 @@ RELEASES = {
     "8ca85f89": 6,
     "fdd63c73": 6,
     "57eb961c": 6,
+    "ee65228b": 6,
 }
 
 

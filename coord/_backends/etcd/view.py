@@ -94,6 +94,9 @@ class EtcdView:
     def has_data(self) -> bool:
         return False
 
+    def await_data(self, timeout: float | None) -> None:
+        """Do nothing, because there is no copy."""
+
     def is_cached(self, text: str) -> bool:
         return False
 

@@ -113,6 +113,9 @@ class LocalView(ABC):
     def has_data(self) -> bool:
         return not self.copy.freshness.is_blank
 
+    def await_data(self, timeout: float | None) -> None:
+        self._await_data(self._caller.deadline(self._loop, timeout))
+
     def is_cached(self, text: str) -> bool:
         return False
 

@@ -235,6 +235,9 @@ class RemoteView(ConsensusView):
     def has_data(self) -> bool:
         return self._connection.has_data()
 
+    def await_data(self, timeout: float | None) -> None:
+        self.query("revision", timeout=timeout)
+
     def is_cached(self, text: str) -> bool:
         return type(text) is str and self.caches.covers(text)
 

@@ -87,8 +87,8 @@ class ConfigMap(MutableMapping[str, Any]):
     - a read with a `timeout`, `linearizable=True` or `min_revision`
     - a read in a job, in a leader or shard function, or in the block of a lock or of `Election.lead`
 
-    While gunicorn, a worker of uWSGI or `coord worker` loads the application, reads, writes and watches without a
-    timeout wait for as long as the group is unavailable.
+    While a server such as gunicorn loads the application, reads, writes and watches without a timeout wait for as long
+    as the group is unavailable.
 
     `len`, iteration, `popitem`, `snapshot` and the methods that take a prefix omit coord's own keys, unless the prefix
     starts with "coord/". To copy the map, use `dict(config.items())`. `dict(config)` reads each key separately, and

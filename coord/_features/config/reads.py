@@ -13,6 +13,7 @@ from typing import Any, TypeVar
 from coord._client.moved import moved
 from coord._client.view import ConfigReader
 from coord._features.calls.caller import Caller
+from coord._features.calls.local_view import LocalView
 from coord._features.locks import blocks
 from coord._features.running.enclosing import is_inside_block, is_inside_work
 from coord._process.coordinators.lifecycle import State
@@ -71,13 +72,19 @@ def _attempt(
     if timeout == math.inf and caller.is_deferred:
         caller.lifecycle.outlast_outage(caller.serving.calls_outlast_outage)
     timeout = caller.await_start(timeout)
-    caller.running_loop()
+    loop = caller.running_loop()
     view = caller.view
+    if not linearizable and not view.has_data():
+        deadline = caller.deadline(loop, timeout)
+        view.await_data(timeout)
+        timeout = round(max(0.0, deadline - loop.clock()), 2)  # rounded for error messages
     is_sole = view.is_sole_copy
     is_local = not linearizable and _may_use_copy(caller, subject, max_age)
     found = look(caller.config_as_of(linearizable or not (is_local or is_sole), timeout, max_age, min_revision))
     if is_sole and not (is_local or view.is_sole_copy):
         found = look(caller.config_as_of(True, timeout, max_age, min_revision))  # another member may have answered
+    if not is_local:
+        loop.local.own.outage.has_failed_read = False
     if view.has_moved and (to := view.destination()):
         raise moved(to)
     return found
@@ -111,10 +118,11 @@ class Attempts:
         if timeout is None and caller.is_deferred and caller.serving.calls_outlast_outage():
             timeout = math.inf
             max_age = max_age if max_age == math.inf else None
-        #: The keyword arguments of the next attempt, as for `ConfigMap.get`.
+        #: The keyword arguments of the next attempt, as for `ConfigMap.get`. They always have a timeout, so that a
+        #: pool thread that makes the attempt for a task does not divide it again.
         self.arguments: dict[str, Any] = {
             "linearizable": linearizable,
-            "timeout": timeout,
+            "timeout": caller.default_timeout if timeout is None else timeout,
             "max_age": max_age,
             "min_revision": min_revision,
         }
@@ -144,6 +152,8 @@ class Attempts:
         if loop is None or not caller.has_started:
             raise error
         loop.local.own.outage.has_failed_read = is_down
+        if isinstance(caller.view, LocalView):
+            caller.view.await_data(0.0)  # its error explains why a member has no data
         raise caller.no_answer(True, None) from None
 
     def _limit(self, seconds: float) -> None:

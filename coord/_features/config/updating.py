@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from copy import deepcopy
+from copy import copy
 from typing import Any, TypeVar
 
 from coord._platform.callbacks import check_result
+from coord._platform.interrupts import ignoring
 
 T = TypeVar("T")
 
@@ -23,18 +24,31 @@ NO_TTL = NoTtl()
 
 def own_copy(default: Any) -> Any:
     """Return a default that an update's function may change. Other objects keep their identity, as sentinels must."""
-    return deepcopy(default) if isinstance(default, list | dict) else default
+    if not isinstance(default, list | dict):
+        return default
+    copied: Any = copy(default)
+    for place, value in default.items() if isinstance(default, dict) else enumerate(default):
+        copied[place] = own_copy(value)
+    return copied
 
 
 def call_update(fn: Callable[[Any], T], value: object, key: str) -> T:
     """Return `fn(value)`. Raises TypeError if `fn` changes a list or dict in place, and returns something else."""
-    before = repr(value) if isinstance(value, list | dict) else None
+    before = _contents(value)
     result = check_result(fn(value), "update")
     is_same_kind = isinstance(result, dict if isinstance(value, dict) else list | tuple)
-    if before is not None and not is_same_kind and repr(value) != before:
+    if not is_same_kind and _contents(value) != before:
         returned = None if result is None else f"a value of type {type(result).__name__}"
         raise TypeError(
             f"The function that updates {key!r} changed its argument in place, but returned {returned}. Nothing was "
             "written. Return the new value, as in `lambda items: [*items, item]`."
         )
     return result
+
+
+def _contents(value: object) -> str | None:
+    """Return a text that changes with the contents of a list or dict, or None for other values."""
+    if isinstance(value, list | dict):
+        with ignoring(Exception):  # a default can contain any object
+            return repr(value)
+    return None

@@ -13,6 +13,15 @@ from coord.errors import ConfigurationError
 INTEGER_MIN, INTEGER_MAX = -(1 << 63), (1 << 63) - 1
 
 
+def key_of(name: str) -> str:
+    return f"coord/counter/{name}"
+
+
+def read(counter: Counter, **consistency: Any) -> int:
+    """Return the counter's value. `consistency` has keyword arguments of `ConfigMap.get`."""
+    return counter._checked(counter._config.get(counter._key, counter.default, **consistency))
+
+
 class Counter:
     """A shared 64-bit integer with atomic increments. `counter += 1` is never lost or counted twice."""
 
@@ -28,19 +37,19 @@ class Counter:
         self.default = default
         self._caller = caller_of(coordinator)
         self._config = ConfigMap(self)
-        self._key = f"coord/counter/{name}"
+        self._key = key_of(name)
 
     @property
     def value(self) -> int:
         """The counter's current value. This blocks and fails like `ConfigMap.get`."""
-        return self._read()
+        return read(self)
 
     def get(self, *, timeout: float | timedelta | None = None, max_age: float | timedelta | None = None) -> int:
         """Return the current value. Unlike `value`, this waits for the whole timeout in an outage.
 
         max_age: accept a value that is this many seconds old. See `ConfigMap.get`.
         """
-        return self._read(linearizable=max_age is None, timeout=timeout, max_age=max_age)
+        return read(self, linearizable=max_age is None, timeout=timeout, max_age=max_age)
 
     def add(self, n: int = 1, *, timeout: float | timedelta | None = None) -> int:
         """Atomically add `n`, which may be negative, and return the sum.
@@ -65,9 +74,6 @@ class Counter:
     def __isub__(self, n: int) -> Counter:
         self.add(-n)
         return self
-
-    def _read(self, **consistency: Any) -> int:
-        return self._checked(self._config.get(self._key, self.default, **consistency))
 
     def _sum(self, value: Any, n: int) -> int:
         total = self._checked(value) + n

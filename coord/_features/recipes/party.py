@@ -131,6 +131,10 @@ class _PartyMembership(Reconciler):
 _MEMBERSHIPS: CallerVar[dict[str, _PartyMembership]] = CallerVar(dict, per_lifetime=True)
 
 
+def prefix_of(name: str) -> str:
+    return f"coord/party/{name}/"
+
+
 class Party:
     """A named set of live processes, for example for service discovery.
 
@@ -165,7 +169,7 @@ class Party:
         self.name = name
         self._member = member
         self._caller = caller_of(coordinator)
-        self._prefix = f"coord/party/{name}/"
+        self._prefix = prefix_of(name)
         self._value = encode_value(value)
 
     def join(self, timeout: float | timedelta | None = None) -> None:

@@ -25,6 +25,12 @@ tokens = {}
 sets = {}
 
 
+def entries():
+    """Return all entries, including coord's own. Older releases list those without being asked."""
+    found = node.config.entries(linearizable=True) + node.config.entries("coord/", linearizable=True)
+    return {entry.key: entry for entry in found}.values()
+
+
 def keys():
     """Describe all keys except those that may end or appear during a test. Each ttl is rounded to days."""
     return {
@@ -35,7 +41,7 @@ def keys():
             entry.version,
             entry.expires and round(entry.expires / 86400),
         ]
-        for entry in node.config.entries(linearizable=True)
+        for entry in entries()
         if not entry.key.endswith(("ephemeral", "brief", "doubt"))
         and not any(part in entry.key for part in ("/workers/", "/once-rests/", "coord/serving/"))
     }
@@ -51,7 +57,7 @@ def lasting_keys():
             entry.version,
             entry.expires is None,
         ]
-        for entry in node.config.entries(linearizable=True)
+        for entry in entries()
         if not entry.session and (entry.expires is None or time.time() + entry.expires > 2.09e9)
     }
 

@@ -1,4 +1,4 @@
-"""A release breaks no program: each file in `programs` behaves as it did on the previous release.
+"""Each file in `programs` behaves as it did on the previous release, unless its difference is listed.
 
 "Ordinary programs" in docs/internals/test-suite.md explains how to add a program, and how to handle a difference.
 """
@@ -11,6 +11,7 @@ import pytest
 from real.released.behaviour import EXITING, PROGRAMS, missing_modules, observe
 from real.released.differences import DIFFERENCES
 from real.released.record import load, observe_release
+from support.checkout import ROOT
 from support.releases import PREVIOUS, RELEASE_0_7, RELEASE_0_8
 
 RECORD = load()
@@ -45,10 +46,20 @@ def test_the_record_has_every_program_on_the_previous_release():
 
 
 def test_each_listed_difference_has_a_reason_and_differs_from_the_record():
-    for name, (reason, fields) in DIFFERENCES.items():
+    for name, (reason, fields, _) in DIFFERENCES.items():
         assert name in RECORD.programs and reason and fields, name
         for field, value in fields.items():
             assert getattr(RECORD.programs[name], field) != value, f"remove {field} from the entry of {name}"
+
+
+def test_each_break_has_an_upgrade_step_in_the_changelog():
+    newest = (ROOT / "CHANGELOG.md").read_text().split("\n## ")[1]
+    steps = " ".join(newest.partition("### Check before you upgrade")[2].partition("\n### ")[0].split())
+    for name, difference in DIFFERENCES.items():
+        assert difference.upgrade_step in steps, name
+        assert not (difference.upgrade_step and name.startswith("correct_")), f"{name} must not be affected"
+        fails_now = difference.fields.get("exit_code") or difference.fields.get("has_traceback")
+        assert difference.upgrade_step or not fails_now, f"{name} now fails, so it needs an upgrade step"
 
 
 def test_each_program_reaches_its_exit_and_ends():

@@ -50,7 +50,7 @@ def group(harness):
 def check_state(members, expected, kinds=("keys", "registers", "decisions", "members")):
     for member in members:
         # `expires` is None just after the start.
-        member.until("any(entry.expires for entry in node.config.entries(linearizable=True))")
+        member.until("any(entry.expires for entry in entries())")
         for kind in kinds:
             assert_same(member.ask(f"{kind}()"), expected[kind])
 

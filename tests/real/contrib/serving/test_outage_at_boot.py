@@ -1,4 +1,4 @@
-"""Real servers whose application takes a migration's lock while the group is unavailable."""
+"""Real servers whose application takes a migration's lock, or uses the config map, while the group is unavailable."""
 
 import os
 import re
@@ -35,6 +35,7 @@ def app(environ, start_response):
     start_response("200 OK", [])
     return [b"%d" % os.getpid()]
 """
+READ = WSGI.replace('with here.lock("migrate"):', 'if not here.config.get("migrated"):')
 ASGI = """
 from contextlib import asynccontextmanager
 from fastapi import FastAPI
@@ -52,6 +53,7 @@ app.get("/")(lambda: os.getpid())
 GUNICORN = "gunicorn shop:app --bind unix:{socket}"
 SERVERS = {
     "gunicorn": (WSGI, f"{GUNICORN} --workers 2", ["gunicorn"]),
+    "read": (READ, f"{GUNICORN} --workers 2", ["gunicorn"]),
     "preload": (WSGI, f"{GUNICORN} {PRELOAD}", ["gunicorn"]),
     "gevent": (WSGI, f"{GUNICORN} -k gevent", ["gunicorn", "gevent"]),
     "lifespan": (ASGI, f"{GUNICORN} --workers 2 -k uvicorn.workers.UvicornWorker", ["gunicorn", "uvicorn", "fastapi"]),
@@ -85,7 +87,7 @@ def await_log(server, text, count=1):
     assert server.process.poll() is None, server.log()
 
 
-@pytest.mark.parametrize("kind", ["gunicorn", *slow("preload", "gevent", "lifespan", "uwsgi")])
+@pytest.mark.parametrize("kind", ["gunicorn", "read", *slow("preload", "gevent", "lifespan", "uwsgi")])
 def test_a_server_boots_once_its_group_is_available(directory, kind):
     with serve(directory, kind, SHORT_ATTEMPTS="1") as server:
         await_log(server, FAILED_ATTEMPT)

@@ -54,5 +54,5 @@ def survey(stopped: StoppedDirectory) -> Survey:
             "was changed. Pass the directory of another member, or restore a backup."
         )
     replayed = replay(stopped, last)
-    has_registers = stopped.has_registers or bool(replayed.machine.roster.epoch)
+    has_registers = bool(stopped.acceptor or replayed.machine.roster.epoch)
     return Survey(stopped.path, identity.group, identity.name, stopped.commit, replayed, has_registers)

@@ -39,6 +39,9 @@ class Roster(NamedTuple):
     def is_quorum(self, numbers: Collection[int]) -> bool:
         return is_majority(numbers, self.acceptors) and (not self.incoming or is_majority(numbers, self.incoming))
 
+    def is_acceptor(self, who: MemberId) -> bool:
+        return any((seat.name, seat.incarnation) == who and seat.number in self.acceptors for seat in self.seats)
+
     def towards(self, members: Sequence[MemberId], voters: Sequence[MemberId], rescanned: bool = False) -> Roster:
         """Return the next roster on the way to a new membership, or `self` if no step is needed now.
 

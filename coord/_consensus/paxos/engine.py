@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Protocol
 import msgpack
 
 from coord._consensus.machine.roster import MemberId, Roster, read_roster
-from coord._consensus.paxos import messages
+from coord._consensus.paxos import fields, messages
 from coord._consensus.paxos.acceptor import Acceptor
 from coord._consensus.paxos.commit_protocol import CommitHost, CommitProtocol
 from coord._consensus.paxos.context import ADOPTED, CELL, COMMIT_ROW, DROPPED, STARTED, PaxosContext, Row
@@ -117,6 +117,13 @@ class Paxos:
         first += [(STARTED, context.start), (DROPPED, "", self.acceptor.floor), *self.commits.rows()]
         rows = chain(first, ((CELL, key, *cell) for key, cell in cells.items()))
         return map(msgpack.packb, iter(lambda: list(islice(rows, _ROWS_PER_PIECE)), []))
+
+    def has_writes(self) -> bool:
+        """Return whether this member stores any write, even a deletion, or a three-phase commit. Thread-safe."""
+        acceptor = self.acceptor
+        if acceptor.count or self.commits.records:
+            return True
+        return any(cell[fields.CELL_VERSION] for cell in acceptor.cells.copy().values())
 
     # -- the roster
 
@@ -243,6 +250,12 @@ class Paxos:
         self.pages.end()
         self.commits.end()
         self._answer()
+
+
+def has_stored_writes(pieces: Iterable[bytes]) -> bool:
+    """Like `Paxos.has_writes`, for the pieces that `Paxos.start` would restore."""
+    rows = (row for piece in pieces for row in msgpack.unpackb(piece, use_list=False))
+    return any(row[0] >= COMMIT_ROW or (row[0] == CELL and row[2:][fields.CELL_VERSION]) for row in rows)
 
 
 _DURABLE_REQUESTS = (

@@ -202,7 +202,8 @@ class StoppedDirectory:
         self.batches = recovered.batches
         #: The member's last recorded commit index. Later entries may also be committed.
         self.commit = recovered.commit
-        self.has_registers = bool(recovered.acceptor)
+        #: The stored state of the registers, which is empty if the member never started Paxos.
+        self.acceptor = recovered.acceptor
         #: Describes each unreadable snapshot that the member can do without.
         self.notes = recovered.notes
         self._directory = directory

@@ -29,6 +29,7 @@ from coord.cli.connection.stopped import read_directory
 from coord.cli.flags import add_node_arguments, add_timeout, seconds
 from coord.cli.output import complain, printable, report
 from coord.cli.recovery.move_target import NamespaceClaim, Target
+from coord.cli.recovery.register_use import may_have_registers
 from coord.cli.subparsers import Subparsers
 from coord.errors import CoordError
 
@@ -173,11 +174,14 @@ class _Mover:
             raise CommandError("This move was undone only at its destination. Run `coord move --undo` again.")
 
     def _check_registers(self) -> None:
-        if self._seen.roster_epoch and not self._args.without_registers:
-            raise CommandError(
-                "The group has used registers or decisions, which cannot be moved. "
-                "Pass --without-registers to leave them behind."
-            )
+        if not self._seen.roster_epoch or self._args.without_registers:
+            return
+        with selected(self._args).connect() as client:
+            if may_have_registers(client, self._args.timeout):
+                raise CommandError(
+                    "The group has used registers or decisions, which cannot be moved. "
+                    "Pass --without-registers to leave them behind."
+                )
 
     def _step(self, after: str, to: str = "", claim: str = "") -> None:
         """Advance the move to the stage `after`.

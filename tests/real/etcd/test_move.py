@@ -375,6 +375,12 @@ def test_registers_are_left_behind_only_with_the_flag(old):
     old.check_moved()
 
 
+def test_registers_that_were_only_read_need_no_flag(old):
+    assert old.node.decided("winner") is None
+    assert old.move().returncode == 0
+    old.check_moved()
+
+
 def test_wrong_usage(old):
     assert "--to" in error_line(2, "move", *old.at)
     assert "Invalid etcd address" in error_line(2, "move", "--to", "nothing", *old.at)

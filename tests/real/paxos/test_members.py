@@ -77,6 +77,39 @@ def test_a_client_whose_answer_is_lost(tmp_path, monkeypatch):
         assert caught.value.resolve() == here.register("n").get() == 2
 
 
+def test_a_listing_does_not_mark_the_group_as_a_user_of_registers(tmp_path):
+    addresses = free_addresses()
+    peers = {name: next(addresses) for name in "abc"}
+    with ExitStack() as stack:
+        nodes = [
+            stack.enter_context(
+                coord.Node(name, bind=address, peers=peers, data_dir=tmp_path / name, options=OPTIONS, registry=None)
+            )
+            for name, address in peers.items()
+        ]
+        client = stack.enter_context(coord.connect(list(peers.values()), options=OPTIONS, timeout=60))
+        for reader in (*nodes, client):
+            assert reader.registers() == reader.registers(decisions=True) == []
+        assert [node._caller.loop.engine.registers.paxos for node in nodes] == [None] * 3
+        nodes[0].register("n").set(1)
+        assert [reader.registers() for reader in (*nodes, client)] == [["n"]] * 4
+
+
+def test_a_group_whose_registers_were_only_read_can_be_saved(tmp_path):
+    save = "snapshot", "save", str(tmp_path / "saved"), "-d", str(tmp_path / "d")
+    with coord.Node(data_dir=tmp_path / "d", options=OPTIONS, registry=None) as node:
+        assert node.register("n").get() is node.decided("job") is None
+        output(*save)
+        output(*save, "--local")
+    output(*save)
+    with coord.Node(data_dir=tmp_path / "d", options=OPTIONS, registry=None) as node:
+        node.decide("job", 1)
+        node.forget("job")
+        # Otherwise the backups of an application with short-lived decisions would fail only sometimes.
+        assert "--without-registers" in error_line(1, *save)
+    assert "--without-registers" in error_line(1, *save)
+
+
 def test_commands_backups_and_recovery(tmp_path):
     registry, at, file = CollectorRegistry(), ("-d", str(tmp_path / "d")), str(tmp_path / "saved")
     with coord.Node(data_dir=at[1], registry=registry) as node:

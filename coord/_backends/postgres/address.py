@@ -54,6 +54,10 @@ class Address:
     #: libpq's connection parameters. `host` and `port` are lists of the same length, if both are present.
     parameters: dict[str, str] = field(repr=False)
 
+    @property
+    def has_secret(self) -> bool:
+        return any(map(self.parameters.get, _SECRETS))
+
     def redact(self, text: str) -> str:
         """Return `text` without the password."""
         for secret in filter(None, map(self.parameters.get, _SECRETS)):

@@ -12,6 +12,8 @@ destination.
 from __future__ import annotations
 
 import argparse
+import os
+import re
 import time
 from contextlib import AbstractContextManager, closing, nullcontext
 
@@ -31,7 +33,7 @@ from coord.cli.output import complain, printable, report
 from coord.cli.recovery.move_target import NamespaceClaim, Target
 from coord.cli.recovery.register_use import may_have_registers
 from coord.cli.subparsers import Subparsers
-from coord.errors import CoordError
+from coord.errors import ConfigurationError, CoordError
 
 #: Seconds between checks for remaining holds.
 _POLL_SECONDS = 0.5
@@ -48,7 +50,8 @@ def add_parser(subparsers: Subparsers) -> None:
     parser.add_argument(
         "--to",
         metavar="ADDRESS",
-        help="a postgresql:// URL, or etcd://HOST:PORT,...; the address is shown to clients without its credentials",
+        help="env:NAME to read the address from a variable, or a postgresql:// URL or etcd://HOST:PORT,... without a "
+        "password; the address is shown to clients without its credentials",
     )
     parser.add_argument("--undo", action="store_true", help="reopen the group, unless the move is complete")
     parser.add_argument(
@@ -65,14 +68,49 @@ def add_parser(subparsers: Subparsers) -> None:
 def run(args: argparse.Namespace) -> int:
     if not (args.to or args.undo):
         raise CommandError("Pass --to with a postgresql:// or etcd:// address, or pass --undo.", USAGE)
+    address = args.to and _address_of(args.to)
     with _running_member(args):
-        mover, to = _Mover(args), None
+        mover, to = _Mover(args, address), None
         if args.undo:
             mover.undo()
         else:
             to = mover.move()
     state = f"has moved to {printable(to)}" if to else "is open"
     return report(args, {"group": mover.group, "to": to}, [f"group {mover.group!r} {state}"])
+
+
+def _address_of(argument: str) -> str:
+    """Return the address that --to specifies. No error quotes the argument, which may contain a password."""
+    if not argument.startswith("env:"):
+        if _has_password(argument):
+            raise CommandError(
+                "--to contains a password, which every user of this machine can see in the process list. Nothing was "
+                "changed. Put the address into a variable, and pass its name, as in --to env:DATABASE_URL.",
+                USAGE,
+            )
+        return argument
+    name = argument.removeprefix("env:")
+    if not re.fullmatch(r"[A-Za-z_][A-Za-z0-9_]*", name):
+        raise CommandError("--to env: needs the name of a variable, without a $, as in --to env:DATABASE_URL.", USAGE)
+    if not (address := os.environ.get(name, "").strip()):
+        raise CommandError(f"The variable {name} is unset or empty. Export the destination's address in it.", USAGE)
+    return address
+
+
+def _has_password(address: str) -> bool:
+    """Return whether the address contains a secret. Raises ConfigurationError if it is invalid."""
+    if is_postgres_url(address):
+        with loading("PostgreSQL"):
+            from coord._backends.postgres.address import parse as parse_postgres
+
+        try:
+            return parse_postgres(address).has_secret
+        except ConfigurationError as error:
+            raise CommandError(f"--to: {error}", USAGE) from None
+    with loading("etcd"):
+        from coord._backends.etcd.address import parse as parse_etcd
+
+    return bool(parse_etcd(address).inline_password)
 
 
 def _running_member(args: argparse.Namespace) -> AbstractContextManager[object]:
@@ -86,8 +124,9 @@ def _running_member(args: argparse.Namespace) -> AbstractContextManager[object]:
 class _Mover:
     """Runs a move or an undo. Each step reconnects, because the member closes idle connections during a long copy."""
 
-    def __init__(self, args: argparse.Namespace) -> None:
+    def __init__(self, args: argparse.Namespace, address: str | None) -> None:
         self._args = args
+        self._address = address
         self._seen = self._query()
         self._attempt = self._seen.attempt
         with selected(args).connect() as client:
@@ -155,7 +194,7 @@ class _Mover:
             raise CommandError(
                 "The move was undone, but another coord move has since closed the group. Find out who ran that command."
             )
-        if self._args.to or self._seen.to:
+        if self._address or self._seen.to:
             self._delete_copy()
 
     def _delete_copy(self) -> None:
@@ -196,7 +235,7 @@ class _Mover:
 
     def _target(self) -> Target:
         # Each destination needs an extra, which other commands must work without.
-        address = self._args.to or self._seen.to
+        address = self._address or self._seen.to
         if is_postgres_url(address):
             with loading("PostgreSQL"):
                 from coord.cli.recovery.move_postgres import PostgresTarget

@@ -381,6 +381,24 @@ def test_registers_that_were_only_read_need_no_flag(old):
     old.check_moved()
 
 
+@pytest.mark.parametrize(
+    ("to", "remedy"),
+    [
+        ("etcd://app:hunter2@127.0.0.1:1", "env:DATABASE_URL"),
+        ("postgresql://app:hunter2@127.0.0.1:1/db", "env:DATABASE_URL"),
+        ("postgresql://app@127.0.0.1:1/db?password=hunter2", "env:DATABASE_URL"),
+        ("postgresql://app@127.0.0.1:1/db?sslpassword=hunter2", "env:DATABASE_URL"),
+        ("env:postgresql://app:hunter2@127.0.0.1:1/db", "without a $"),
+        ("env:", "without a $"),
+        ("env:UNSET_ADDRESS", "UNSET_ADDRESS is unset"),
+    ],
+)
+def test_a_password_must_come_from_a_variable(tmp_path, to, remedy):
+    for more in (), ("--undo",):
+        error = error_line(2, "move", "--to", to, *more, "-d", str(tmp_path))
+        assert remedy in error and "hunter2" not in error
+
+
 def test_wrong_usage(old):
     assert "--to" in error_line(2, "move", *old.at)
     assert "Invalid etcd address" in error_line(2, "move", "--to", "nothing", *old.at)

@@ -95,7 +95,8 @@ def apply_edit(caller: Caller, edit: Edit) -> None:
     except (ValueError, OverflowError) as error:
         raise ValueError(
             f"The text is not a valid {type_name(old)}{_detail(error)}. Nothing was changed. "
-            f"Enter {'other text' if _is_plain(old) else _EXPECTED[type(old)]}, or change the type with `coord put`."
+            f"Enter {'other text' if _is_plain(old) else _EXPECTED[type(old)]}, "
+            "or change the type with `coord put --json`."
         ) from None
     write_settings(caller, [Setting(edit.key, encoded, record.revision)], _SECONDS)
 

@@ -29,6 +29,7 @@ from coord.transports.socket_paths import ATTACH, find_socket
 
 if TYPE_CHECKING:
     from coord._backends.settings import Settings
+    from coord.cli.connection.stopped import StoppedMember
 
 OUTDATED = "This data may be outdated, because the member has lost its leader or is behind it. Run `coord status`."
 
@@ -150,6 +151,7 @@ class Selection:
         """Connect to the member on this machine, or start a client of the endpoints in this process."""
         if not self.endpoints:
             return self.connect_member()
+        from coord._features.config.config_map import ConfigMap
         from coord.cli.connection import store_groups
         from coord.cli.connection.in_process import InProcessConnection, start_client
 
@@ -161,7 +163,7 @@ class Selection:
         is_named = self._flags.get("remote_group") or "group" in settings.sources
         if not is_named and not is_reported and (not writes or sys.stderr.isatty()):
             with suppress(CoordError):
-                if not len(connection.node.config):
+                if not len(ConfigMap(connection.node)):
                     complain(f"The default group is empty in {self.store}. To use another, pass --group NAME.")
         return connection
 
@@ -215,21 +217,28 @@ class Selection:
                     return connection
         return self.connect()
 
-    def read(self) -> ControlClient:
-        """Like `connect`, but fall back to the files of a stopped member. Warn if the data may be outdated."""
-        if self.store:
-            return self.connect(writes=False)
+    def connect_or_load(self) -> ControlClient | StoppedMember:
+        """Like `connect` for a command that only reads, but fall back to the files of a stopped member."""
         try:
-            client = self.connect() if self.endpoints else self.connect_member(awaits_restart=False)
+            return self.connect(writes=False) if self.endpoints else self.connect_member(awaits_restart=False)
         except Unreachable:
-            from coord.cli.connection.in_process import InProcessConnection
             from coord.cli.connection.stopped import read_directory
 
             if self.data_dir is None or (stored := read_directory(self.data_dir)) is None:
                 raise
-            to = stored.coordinator.machine.move.destination
-            complain(closed_warning(to) if to else stored.warning())
-            return InProcessConnection(stored.coordinator)
+            return stored
+
+    def read(self) -> ControlClient:
+        """Like `connect_or_load`, for reads that need no quorum. Warn if the data may be outdated."""
+        client = self.connect_or_load()
+        if not isinstance(client, ControlClient):
+            from coord.cli.connection.in_process import InProcessConnection
+
+            to = client.coordinator.machine.move.destination
+            complain(closed_warning(to) if to else client.warning())
+            return InProcessConnection(client.coordinator)
+        if self.store:
+            return client
         with ExitStack() as on_error:
             on_error.callback(client.close)
             timeout = 10.0 if self.timeout is None else self.timeout

@@ -33,12 +33,18 @@ class StoppedMember:
     #: Time of the last write, in seconds since 1970.
     written_at: float
 
-    def warning(self) -> str:
-        """Return a warning that the data may be stale."""
+    @property
+    def is_only_member(self) -> bool:
+        """Whether the group has no other member, so that the directory has every acknowledged write."""
+        return list(self.coordinator.membership.members) == [self.coordinator.name]
+
+    def warning(self, *, is_current: bool = False) -> str:
+        """Return a warning that the member is stopped, and that the data may be stale unless it `is_current`."""
         moment = local_time(self.written_at)
         text = (
-            f"Member {self.coordinator.name!r} is not reachable, so this data was read from {self.path!r} and may be "
-            f"stale. It was last written at {moment} ({_ago(timestamp() - self.written_at)})."
+            f"Member {self.coordinator.name!r} is not reachable, so this data was read from {self.path!r}"
+            f"{'' if is_current else ' and may be stale'}. "
+            f"It was last written at {moment} ({_ago(timestamp() - self.written_at)})."
         )
         if self.omitted:
             text += f" Log entries ignored because they may be uncommitted: {self.omitted}."

@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import socket
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any
 
@@ -29,8 +29,8 @@ _POLL_SECONDS = 0.05
 
 #: The operations that change nothing, and whose response is small enough to be buffered.
 _READS = frozenset(
-    """status problems health settings history get ls items entries recent_records read_settings write_limits locks
-    elections sessions transactions transaction register_get registers hash""".split()  # noqa: SIM905
+    """status problems health settings history get ls items entries recent_records read_settings local_settings
+    write_limits locks elections sessions transactions transaction register_get registers hash""".split()  # noqa: SIM905
 )
 #: The operations that make at most one write. If they fail with ClosedError, they had no effect.
 _ATOMIC = frozenset(("put", "delete", "commit", "write_settings", "revoke"))
@@ -95,6 +95,9 @@ def await_catch_up(client: ControlClient, timeout: float | None) -> None:
 class MemberConnection(ControlClient):
     """A connection to the member of a data directory. After a takeover, it repeats requests that had no effect."""
 
+    #: Called before a request is repeated on the next worker's member, whose copy may be older.
+    after_takeover: Callable[[], object] | None = None
+
     def __init__(self, path: str, timeout: float | None, *, awaits_restart: bool = True) -> None:
         """Connect to the member in `path`.
 
@@ -139,6 +142,8 @@ class MemberConnection(ControlClient):
         successor = self._connect_to_successor(deadline, was_connected=True)
         self._socket.close()
         self._socket = successor
+        if self.after_takeover is not None:
+            self.after_takeover()
 
     def _request(
         self, operation: str, arguments: dict[str, Any], reply_timeout: float | None

@@ -20,6 +20,7 @@ from coord._backends.control.client import ControlClient
 from coord._consensus.security.keys import Keys
 from coord._consensus.storage.directory import IDENTITY, IGNORED, LOCK
 from coord._consensus.storage.files import OsFiles
+from coord._features.config.config_map import ConfigMap
 from coord._platform.access import member_may_use
 from coord._platform.clock import clock
 from coord._platform.dns import Lookup
@@ -168,7 +169,7 @@ def _probe_member(name: str, address: str, group: str, keys: Keys | None, timeou
         times = []
         for _ in range(_QUERIES):
             before = clock()
-            client.config.revision  # noqa: B018  # reading the property queries the member
+            ConfigMap(client).revision  # noqa: B018  # reading the property queries the member
             times.append(clock() - before)
         if client.home != name:
             cause = "An unhealthy or refused member passes its clients on. If it is healthy, its address is wrong"

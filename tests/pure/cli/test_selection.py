@@ -5,6 +5,7 @@ from unittest import mock
 
 import pytest
 
+from coord._backends.control.client import ControlClient
 from coord._backends.control.errors import CommandError
 from coord.cli.connection.selection import Selection
 
@@ -25,9 +26,9 @@ HEALTHY = {"has_joined": True, "is_spare": False, "is_outdated": False, "lacks_m
     ids=["healthy", "behind", "partitioned", "joining", "spare", "older release", "no answer"],
 )
 def test_a_read_warns_about_outdated_data(facts, warns, capsys):
-    client = mock.Mock()
+    client = mock.Mock(spec=ControlClient)
     client.call.side_effect = [{}, facts]
     selection = Selection(Namespace(data_dir=None, endpoints="ipc:///unused"))
-    selection.connect = lambda: client
+    selection.connect = lambda writes: client
     assert selection.read() is client
     assert ("may be outdated" in capsys.readouterr().err) == warns

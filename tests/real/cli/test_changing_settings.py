@@ -1,4 +1,4 @@
-"""`export`, `import`, `--previous`, the type warning and `watch --from-revision`, on every deployment."""
+"""`export`, `import`, `--previous`, the checks of types and `watch --from-revision`, on every deployment."""
 
 from __future__ import annotations
 
@@ -88,9 +88,73 @@ def test_a_nested_file_does_not_prune_every_setting(group):
         assert "'s' is a nested object" in load(group, nested, "--prune", *flags, code=2).stderr
     assert stored(group, "s") == old
     for values, prefix in (nested, "s/u/"), ({"s": {}}, "s/"), ({"s": [1]}, "s/"), ({"s/t": {"a": 2}}, "s/"):
-        assert "nested" not in load(group, values, "--prune", prefix, "--dry-run").stderr
+        code = 0 if "s/t" in values else 2  # the other files have no key under the prefix
+        assert "nested" not in load(group, values, "--prune", prefix, "--dry-run", code=code).stderr
     assert "'s' is a nested object" in load(group, nested, "--prune", "s").stderr
     assert stored(group, "s") == nested
+
+
+def test_a_file_without_the_prefix_prunes_nothing(group):
+    load(group, {"s/a": 1})
+    for values, flags in ({"a": 1}, []), ({"/s/a": 1}, []), ({"a": 1}, ["--dry-run"]):
+        assert "no key under 's/'" in load(group, values, "--prune", "s/", *flags, code=2).stderr
+    assert stored(group, "") == {"s/a": 1}
+
+
+def test_an_import_refuses_a_string_over_a_bool_or_a_number(group):
+    old = {"s/bool": True, "s/int": 1, "s/float": 0.5, "s/none": None, "s/list": []}
+    load(group, old)
+    for key in "s/bool", "s/int", "s/float":
+        errors = load(group, {"s/added": 1, key: "hunter2"}, code=2).stderr
+        assert f"{key!r}: the file has a string" in errors and "hunter2" not in errors
+    assert stored(group) == old
+    assert "from None to str" in load(group, {"s/none": "text", "s/list": "text"}).stderr
+
+
+def test_a_put_refuses_a_string_over_another_type(group, before):
+    config = group.here.config
+    for value in True, 1, 0.5, None, b"", [], {}:
+        config["k"] = value
+        error = error_line(2, "put", "k", "4711", *group.flags)
+        assert "--json" in error and "4711" not in error
+    error_line(2, "put", "k", "text", "--previous", *group.flags)
+    assert "comparison failed" in error_line(1, "put", "k", "text", "--if-revision", "0", *group.flags)
+    before("put", lambda: config.put("new", False))
+    error_line(2, "put", "new", "off", *group.flags)
+    assert stored(group, "") == {"k": {}, "new": False}
+
+
+@pytest.mark.parametrize("group", ["embedded"], indirect=True)
+def test_a_put_succeeds_on_a_string_that_keeps_changing(group, monkeypatch):
+    call = ControlClient.call
+
+    def interleave(self, operation, *arguments, **more):
+        if operation == "put":
+            group.here.config["k"] = "rival"
+        return call(self, operation, *arguments, **more)
+
+    monkeypatch.setattr(ControlClient, "call", interleave)
+    output("put", "k", "mine", *group.flags)
+    assert stored(group, "") == {"k": "mine"}
+
+
+@pytest.mark.parametrize("command", [["put"], ["register", "set"]], ids=" ".join)
+def test_a_constant_needs_json(workdir, command):
+    for text in "true", "False", "NULL":
+        assert f"Pass --json {text.lower()}" in error_line(2, *command, "k", text, "-d", str(workdir))
+    assert "Pass --json false" in error_line(2, *command, "k", "-", "-d", str(workdir), stdin="false\n")
+
+
+def test_coords_own_keys_are_listed_only_under_their_prefix(group):
+    group.here.config.put("coord/counter/a", 1)
+    group.here.config.put("coordinates", 2)
+    for prefix in "", "coord":
+        assert output("ls", prefix, *group.flags) == "coordinates\n"
+        assert parsed("ls", prefix, "--values", "--local", *group.flags) == {"coordinates": 2}
+    assert output("ls", "coord/counter/", *group.flags) == "coord/counter/a\n"
+    watch = group.start("watch -o json")
+    watch.wait_for("coordinates")
+    assert [json.loads(line)["key"] for line in watch.lines] == ["coordinates"]
 
 
 def test_differences(group):
@@ -147,7 +211,7 @@ def test_a_concurrent_change_is_not_overwritten(group, before):
 
 def test_put_delete_and_watch(group, before):
     first = group.here.config.put("k", True)
-    warning = group.run("put k 4711").stderr
+    warning = group.run("""put k --json '"4711"'""").stderr
     assert "from bool to str" in warning and "4711" not in warning
     before("put", lambda: group.here.config.put("k", "rival"))
     assert output("put", "k", "new", "--previous", *group.flags) == '"rival"\n'
@@ -176,9 +240,10 @@ def test_huge_input_is_refused_without_a_member(workdir):
     assert "stdin has more" in error_line(1, "put", "k", "-", "-d", str(workdir), stdin="x" * 70_000_000)
 
 
+@pytest.mark.parametrize("group", ["embedded"], indirect=True)
 @pytest.mark.parametrize("flags", [(), ("--json",)])
-def test_a_python_constant_gets_its_json_spelling(workdir, flags):
-    assert "write true, false or null" in run("put", "k", "False", *flags, "-d", str(workdir)).stderr
+def test_a_python_constant_gets_its_json_spelling(group, flags):
+    assert "write true, false or null" in run("put", "k", "None", *flags, *group.flags).stderr
 
 
 def test_a_stopped_member_can_be_exported(workdir):

@@ -33,6 +33,7 @@ def at(shared_workdir: Path) -> Iterator[tuple[str, str]]:
 def test_values_that_are_json(at: tuple[str, str]) -> None:
     output("put", "json", '{"b": [1, 2.5, null, true, "é"]}', "--json", *at)
     assert json.loads(output("get", "json", *at)) == {"b": [1, 2.5, None, True, "é"]}
+    output("delete", "json", *at)
     assert run("put", "json", "12", *at).returncode == 0
     assert parsed("get", "json", *at)["value"] == "12"
     assert "to int" in run("put", "json", "12", "--json", *at).stderr

@@ -34,7 +34,8 @@ def start(directory: Path, name: str = "a", **more) -> coord.Node:
 def stale(*arguments: str) -> str:
     done = run(*arguments)
     assert done.returncode == 0, done.stderr
-    assert len(done.stderr.splitlines()) == 1 and "may be stale" in done.stderr
+    assert len(done.stderr.splitlines()) == 1 and "this data was read from" in done.stderr
+    assert ("may be stale" in done.stderr) == (arguments[0] not in ("get", "ls"))
     return done.stdout
 
 
@@ -92,7 +93,10 @@ def test_a_write_without_a_majority_is_left_out(workdir: Path) -> None:
             leader.config.put_async("k", "uncommitted")
             until(lambda: any(b"uncommitted" in log.read_bytes() for log in workdir.glob(f"{leader.name}/wal-*")))
             image = crash_image(workdir / leader.name)
-    done = run("get", "k", "-d", image)
+    for command in ("get", "k"), ("ls",), ("export",):
+        assert "pass --local" in error_line(3, *command, "-d", image)
+        assert "may be stale" in run(*command, "--local", "-d", image).stderr
+    done = run("get", "k", "--local", "-d", image)
     assert done.stdout == "committed\n" and "ignored because they may be uncommitted" in done.stderr
 
 
@@ -107,7 +111,7 @@ def test_the_warning_gives_the_age(directory: Path) -> None:
 def test_exit_codes_are_those_of_a_running_member(directory: Path) -> None:
     absent = run("get", "absent", "-d", str(directory))
     assert (absent.returncode, absent.stdout) == (1, "")
-    assert "may be stale" in absent.stderr and "key 'absent' does not exist" in absent.stderr
+    assert "this data was read from" in absent.stderr and "key 'absent' does not exist" in absent.stderr
 
 
 @pytest.mark.parametrize(

@@ -17,6 +17,7 @@ from coord._consensus.machine.history import ChangeHistory
 from coord._consensus.storage import liveness
 from coord.cli.connection import takeover
 from coord.cli.connection.takeover import MemberConnection
+from coord.cli.data import reading
 from coord.cli.data.watch_events import watch_events
 from support.command_line import Process, error_line, run
 from support.rewording import reword_errors
@@ -68,6 +69,17 @@ def test_requests_that_had_no_effect_are_repeated(app):
         client.call("put", key="k", value=1, revision=0, ttl=None)
         app.reload()
         assert client.rows("ls", prefix="k") == ["k"]
+
+
+def test_a_listing_needs_the_quorum_of_the_next_member_too(app, monkeypatch):
+    def confirm(*arguments):
+        if app.worker is not first:
+            raise CommandError("no quorum", 3)
+        app.reload()
+
+    first = app.worker
+    monkeypatch.setattr(reading, "confirm", confirm)
+    assert "no quorum" in error_line(3, "ls", "-d", app.path)
 
 
 def test_a_write_whose_answer_was_lost_is_not_repeated(app, monkeypatch):

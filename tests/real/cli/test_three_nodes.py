@@ -66,7 +66,7 @@ def test_an_unacknowledged_write_has_an_unknown_outcome(trio: Trio) -> None:
         # Paused, not killed, so the leader sees them as slow.
         trio.nodes[name].process.pause()
     try:
-        done = run("put", "k", "v", "--timeout", "0.2", *trio.at(leader))
+        done = run("put", "k", '"v"', "--json", "--timeout", "0.2", *trio.at(leader))
     finally:
         for name in followers:
             trio.nodes[name].process.send_signal(signal.SIGCONT)
@@ -132,22 +132,35 @@ def test_without_a_quorum_and_back(workdir: Path, start_node: StartNode) -> None
     assert "It does not know of a leader" in error_line(4, "transfer", *trio.at(survivor))
     status = output("status", *trio.at(survivor))
     assert status.startswith("quorum: ") and "quorum NO" in status
-    # The local copy can still be read.
-    assert output("get", "k", *trio.at(survivor)) == "kept\n"
-    until(lambda: "may be outdated" in run("get", "k", *trio.at(survivor)).stderr, "a warning", interval=0.5)
+    # The local copy can still be read, but only on request.
+    remote = "--endpoints", f"ipc://{workdir}/{survivor}.sock", "--group", "trio"
+    for command, text in (("get", "k"), "kept\n"), (("ls",), "k\n"), (("export",), '{\n  "k": "kept"\n}\n'):
+        assert "pass --local" in error_line(3, *command, "--timeout", "0.2", *trio.at(survivor))
+        assert output(*command, "--local", *trio.at(survivor)) == text
+    assert "--changes-only" in error_line(3, "watch", "--timeout", "0.2", *trio.at(survivor))
+    output("watch", "--changes-only", "--timeout", "0.2", *trio.at(survivor))
+    local = "get", "k", "--local"
+    until(lambda: "may be outdated" in run(*local, *trio.at(survivor)).stderr, "a warning", interval=0.5)
     # A restarted member does not know the age of its data.
     trio.nodes[survivor].end(signal.SIGKILL)
     trio.start(survivor)
     assert "may be outdated" in run("job", "ls", *trio.at(survivor)).stderr
-    remote = "--endpoints", f"ipc://{workdir}/{survivor}.sock", "--group", "trio"
-    until(lambda: "may be outdated" in run("get", "k", *remote).stderr, "a warning from a client")
+    until(lambda: "may be outdated" in run(*local, *remote).stderr, "a warning from a client")
+    until(lambda: "pass --local" in run("ls", "--timeout", "0.2", *remote).stderr, "a refusal for a client")
 
     trio.start(other)
     trio.leader(survivor, other)
     assert output("get", "k", "--linearizable", *trio.at(survivor)) == "kept\n"
-    until(lambda: not run("get", "k", *trio.at(survivor)).stderr, "the end of the warning")
+    until(lambda: not run(*local, *trio.at(survivor)).stderr, "the end of the warning")
     trio.start(leader)
     assert output("get", "k", "--linearizable", *trio.at(leader)) == "kept\n"
+
+
+def test_a_member_that_never_had_data_is_not_read_as_empty(workdir: Path, start_node: StartNode) -> None:
+    trio = Trio(workdir, start_node, QUICK)
+    trio.start("a")
+    for command in ("get", "k"), ("ls",), ("export",):
+        assert "never had the group's data" in error_line(3, *command, "--local", "--timeout", "0.1", *trio.at("a"))
 
 
 def test_nodes_of_two_groups_are_not_compared(workdir: Path) -> None:

@@ -115,6 +115,7 @@ def test_commands_backups_and_recovery(tmp_path):
     with coord.Node(data_dir=at[1], registry=registry) as node:
         assert output("register", "set", "n", "7", "--json", *at) == "1\n"
         assert "version 1" in error_line(1, "register", "set", "n", "x", "--if-version", "0", *at)
+        assert "has the type int" in error_line(2, "register", "set", "n", "8", *at)
         assert parsed("register", "get", "n", *at) == {"name": "n", "value": 7, "version": 1}
         node.decide("job", "mine")
         assert (output("register", "ls", *at), output("register", "ls", "--decisions", *at)) == ("n\n", "job\n")

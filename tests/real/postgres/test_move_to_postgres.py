@@ -102,7 +102,7 @@ def test_data_arrives_sessions_end_and_locks_are_granted_immediately(old):
 def test_a_process_without_the_address_runs_no_job_and_logs_the_address(old, caplog):
     old.node.stop()
     secret = old.url.replace("app@", "app:hunter2@")
-    done = run_process("move", "--to", secret, "-d", old.directory, "--timeout=60")
+    done = run_process("move", "--to", "env:DATABASE_URL", "-d", old.directory, "--timeout=60", DATABASE_URL=secret)
     assert (done.returncode, done.stderr) == (0, "")
     old.node, runs = old.start(), []
     old.node.schedule("sweep", 1, immediately=True)(lambda: runs.append(1))
@@ -115,12 +115,17 @@ def test_a_process_without_the_address_runs_no_job_and_logs_the_address(old, cap
     old.check_moved()
 
 
-def test_a_process_or_command_that_only_reads_the_old_group_is_warned(old, caplog):
+def test_a_process_or_command_that_only_reads_the_old_group_learns_the_address(old, caplog):
     assert old.move().returncode == 0
-    remote = run_forked("get", "k", "--endpoints", f"ipc://{old.directory}/attach.sock", "--group", old.group)
+    at = "--endpoints", f"ipc://{old.directory}/attach.sock", "--group", old.group
+    refused = run_forked("get", "k", *at)
+    assert (refused.returncode, refused.stdout, f"has moved to {old.url}" in refused.stderr) == (1, "", True)
+    remote = run_forked("get", "k", "--local", *at)
     assert (remote.stdout, remote.stderr.count("has moved to")) == ("1\n", 1)
     for is_running in (True, False):
-        done = run_forked("get", "k", "-d", old.directory)
+        for command in ("get", "k"), ("ls",), ("export",):
+            assert f"has moved to {old.url}" in error_line(1, *command, "-d", old.directory)
+        done = run_forked("get", "k", "--local", "-d", old.directory)
         assert (done.stdout, f"has moved to {old.url}" in done.stderr) == ("1\n", True), is_running
         old.node.stop()
     old.start()

@@ -22,7 +22,7 @@ from support.pages import blocks, inline, read
     DJANGO_DASHBOARD,
 ) = blocks(read("frameworks"))
 _, UVICORN, GUNICORN = blocks(read("frameworks"), "sh")
-WORKER, LOCAL_COMMANDS = blocks(read("deployment"), "sh")
+WORKER, LOCAL_COMMANDS = blocks(read("deployment").replace("/var/lib/shop/coord", "shared"), "sh")
 FACTORY_WORKER = inline("deployment", "coord worker shop:")
 
 # These programs have the migration locks of integrations.md, in the places that the page names.

@@ -30,6 +30,8 @@ Answered = tuple[int, int, Any, int]
 Later = Callable[[float], Answered | None]
 #: The leader of an election, as members send it: (owner, token, encoded value, nanoseconds since it was elected).
 LeaderRow = tuple[str, int, bytes, int]
+#: The result of `GroupView.value_from_memory` if the value cannot be read from memory. An encoded value is never empty.
+UNKNOWN = b""
 
 
 class ConfigReader(Protocol):
@@ -168,6 +170,10 @@ class GroupView(Protocol):
     @property
     def is_sole_copy(self) -> bool:
         """Whether `config` has every finished write, because the group has no other member and has not moved."""
+        ...
+
+    def value_from_memory(self, key: str) -> bytes | None:
+        """Return the encoded value of `key` from a sole copy or a cache, or UNKNOWN if that needs a request."""
         ...
 
     def has_data(self) -> bool:

@@ -67,6 +67,8 @@ class ConfigMap:
         """Return the value of `key`, or `default` if the key does not exist."""
         if not linearizable and (answer := await self._remembered(key, timeout, max_age, min_revision)):
             return default if answer.value is None else decode_value(answer.value[1])
+        if not linearizable and self._is_in_process(timeout, max_age, min_revision):
+            return self.sync.get(key, default, max_age=None if max_age is None else math.inf)
         attempt = partial(self._read, partial(self.sync.get, key, default))
         return await reads.read(self._bridge, attempt, key, linearizable, timeout, max_age, min_revision)
 
@@ -83,6 +85,8 @@ class ConfigMap:
         if not linearizable and (answer := await self._remembered(key, timeout, max_age, min_revision)):
             now = self._bridge.caller.view.group_time()
             return None if answer.value is None else writes.entry_of(key, record_of(answer.value), now)
+        if not linearizable and self._is_in_process(timeout, max_age, min_revision):
+            return self.sync.entry(key, max_age=None if max_age is None else math.inf)
         attempt = partial(self._read, partial(self.sync.entry, key))
         entry: Entry | None = await reads.read(self._bridge, attempt, key, linearizable, timeout, max_age, min_revision)
         return entry
@@ -318,6 +322,18 @@ class ConfigMap:
             await asyncio.sleep(0)  # a loop that only polls a flag must let other tasks run
         return answer
 
+    def _is_in_process(self, timeout: float | timedelta | None, max_age: object, min_revision: object) -> bool:
+        """Return whether this process has a copy of its own that is recent enough, so that a read cannot block."""
+        caller = self._bridge.caller
+        if min_revision is not None or not caller.has_started or caller.is_deferred:
+            return False
+        if not isinstance(view := caller.view, LocalView):
+            return False
+        self._bridge.callbacks.bind()
+        if timeout is not None:
+            caller.deadline(caller.running_loop(), timeout)  # an invalid timeout must fail
+        return view.is_sole_copy if max_age is None else _is_recent(view, max_age)
+
     async def _read(
         self,
         read: Callable[..., Any],
@@ -326,21 +342,17 @@ class ConfigMap:
         max_age: float | timedelta | None,
         min_revision: int | None,
     ) -> Any:
-        """Call `read` directly if the local copy can serve it without blocking. Otherwise use a thread."""
+        """Make one attempt. A process with a copy of its own confirms it in this task, and others use a thread."""
         bridge, caller = self._bridge, self._bridge.caller
-        if not caller.is_deferred and min_revision is None:
+        if (linearizable or max_age is None) and min_revision is None and not caller.is_deferred:
             loop = caller.running_loop()
             if isinstance(view := caller.view, LocalView) and view.has_data():
                 loop.check()
-                if linearizable or (max_age is None and not view.is_sole_copy):
-                    timeout = in_seconds(timeout)
-                    started_at = loop.clock()
-                    await bridge.run(steps.confirm_reads(caller, loop, timeout, TaskWaiter), timeout)
-                    view.copy.freshness.confirm(started_at)
-                    max_age = None
-                if max_age is None or _is_recent(view, max_age):
-                    bridge.callbacks.bind()
-                    return read(timeout=timeout, max_age=math.inf)
+                timeout = in_seconds(timeout)
+                started_at = loop.clock()
+                await bridge.run(steps.confirm_reads(caller, loop, timeout, TaskWaiter), timeout)
+                view.copy.freshness.confirm(started_at)
+                return read(max_age=math.inf)
         function = partial(read, linearizable=linearizable, max_age=max_age, min_revision=min_revision)
         return await bridge.request(function, timeout)
 

@@ -25,7 +25,16 @@ from coord._backends.etcd.layout import Layout, from_etcd, record_of, session_of
 from coord._backends.etcd.lock_state import EXCLUSIVE, TAKEN, ClaimKey, LockClaim, LockState
 from coord._client.loop import Loop
 from coord._client.remote.subscriptions import KeyMirror, WatchSink
-from coord._client.view import ConfigReader, HoldName, LeaderInfo, LockFacts, PrefixCopy, SessionRow, timeout_error
+from coord._client.view import (
+    UNKNOWN,
+    ConfigReader,
+    HoldName,
+    LeaderInfo,
+    LockFacts,
+    PrefixCopy,
+    SessionRow,
+    timeout_error,
+)
 from coord._client.watches import Watch
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.lock_table import Delay, HoldRecord, Waiting
@@ -90,6 +99,9 @@ class EtcdView:
         self, linearizable: bool, timeout: float | None, max_age: float | None, min_revision: int | None
     ) -> ConfigReader:
         return EtcdReader(self, timeout, min_revision or 0)
+
+    def value_from_memory(self, key: str) -> bytes | None:
+        return UNKNOWN
 
     def has_data(self) -> bool:
         return False

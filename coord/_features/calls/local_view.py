@@ -13,6 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from coord._client.view import (
+    UNKNOWN,
     ConfigReader,
     HoldName,
     LeaderInfo,
@@ -109,6 +110,10 @@ class LocalView(ABC):
                 self._confirm(max(0.0, min(max_age, deadline - self._loop.clock())))
                 return
         raise too_stale(self.age(), max_age)
+
+    def value_from_memory(self, key: str) -> bytes | None:
+        self._loop.check()
+        return self.config.value(key) if self.is_sole_copy else UNKNOWN
 
     def has_data(self) -> bool:
         return not self.copy.freshness.is_blank

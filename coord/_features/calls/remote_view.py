@@ -26,6 +26,7 @@ from coord._client.remote.engine import Remote
 from coord._client.remote.queries import Query
 from coord._client.remote.subscriptions import BEGINNING, KeyMirror, KeySubscription, WatchSink
 from coord._client.view import (
+    UNKNOWN,
     Answered,
     ConfigReader,
     ConsensusView,
@@ -231,6 +232,19 @@ class RemoteView(ConsensusView):
     @property
     def is_sole_copy(self) -> bool:
         return self._connection.is_sole_copy
+
+    def value_from_memory(self, key: str) -> bytes | None:
+        self._loop.check()
+        if type(key) is not str:
+            return UNKNOWN
+        if answer := self.remembered(key):
+            row: KeyRow | None = answer.value
+            return UNKNOWN if not self._connection.is_sole_copy else None if row is None else row[1]
+        if (mirror := self.caches.copy_of(key, 0)) is None or self.has_moved:
+            return UNKNOWN
+        encoded = mirror.copy.value(key)
+        self.caches.saw(mirror.changed_at)
+        return encoded
 
     def has_data(self) -> bool:
         return self._connection.has_data()

@@ -114,19 +114,20 @@ class ConfigMap(MutableMapping[str, Any]):
         #: all keys, and keep their timeouts while a server is loading.
         self._is_own = coordinator is self._caller
         self._read = _read_as_given if self._is_own else reads.read
+        self._value = _local_value if self._is_own else reads.value
         #: Keys with a recent conflict, mapped to the time until which `update` queues for them immediately.
         self._contested: dict[str, float] = {}
 
     # -- reading
 
     def __getitem__(self, key: str) -> Any:
-        encoded = self._read(self._caller, methodcaller("value", key), key)
+        encoded = self._value(self._caller, key)
         if encoded is None:
             raise KeyError(key)
         return decode_value(encoded)
 
     def __contains__(self, key: object) -> bool:
-        return isinstance(key, str) and self._read(self._caller, methodcaller("value", key), key) is not None
+        return isinstance(key, str) and self._value(self._caller, key) is not None
 
     def __len__(self) -> int:
         return self._read(self._caller, len if self._is_own else methodcaller("count_except", OWN_PREFIX), "")
@@ -158,8 +159,11 @@ class ConfigMap(MutableMapping[str, Any]):
         this coordinator's own writes. After a restart without a quorum, it has the data from the member's disk. After a
         crash, that data may lack the writes of the member's last two seconds.
         """
-        look = methodcaller("value", key)
-        encoded = self._read(self._caller, look, key, linearizable, timeout, max_age, min_revision)
+        if linearizable or timeout is not None or max_age is not None or min_revision is not None:
+            look = methodcaller("value", key)
+            encoded = self._read(self._caller, look, key, linearizable, timeout, max_age, min_revision)
+        else:
+            encoded = self._value(self._caller, key)
         return default if encoded is None else decode_value(encoded)
 
     def entry(
@@ -621,6 +625,10 @@ def _read_as_given(
     min_revision: int | None = None,
 ) -> T:
     return look(caller.config_as_of(linearizable, timeout, max_age, min_revision))
+
+
+def _local_value(caller: Caller, key: str) -> bytes | None:
+    return caller.config_as_of(False, None).value(key)
 
 
 def check_prefix(prefix: str | None) -> str:

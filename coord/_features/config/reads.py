@@ -6,12 +6,13 @@ coord's own reads use `Caller.config_as_of` instead, and choose their consistenc
 from __future__ import annotations
 
 import math
+import os
 from collections.abc import Callable
 from datetime import timedelta
 from typing import Any, TypeVar
 
 from coord._client.moved import moved
-from coord._client.view import ConfigReader
+from coord._client.view import UNKNOWN, ConfigReader
 from coord._features.calls.caller import Caller
 from coord._features.calls.local_view import LocalView
 from coord._features.locks import blocks
@@ -25,6 +26,16 @@ _Seconds = float | timedelta | None
 _RUNNING = State.RUNNING
 #: Seconds between two checks of whether an outage has become known, while the group is down.
 _CHECK_SECONDS = 1.0
+
+
+def value(caller: Caller, key: str) -> bytes | None:
+    """Return the current encoded value of `key`. This is `read` without its overhead, for a value from memory."""
+    lifecycle = caller.lifecycle
+    if lifecycle.state is _RUNNING and (not lifecycle.is_restartable or caller.pid == os.getpid()):
+        encoded = caller.view.value_from_memory(key)
+        if encoded is not UNKNOWN:
+            return encoded
+    return read(caller, lambda reader: reader.value(key), key)
 
 
 def read(
@@ -41,13 +52,16 @@ def read(
     look: may be called more than once.
     subject: the key or prefix that `look` reads, or None if a client's cache must not answer.
     """
-    is_plain = not linearizable and timeout is None and max_age is None and min_revision is None
-    if is_plain and caller.lifecycle.state is _RUNNING:
-        config = caller.config()
-        if (view := caller.view).is_sole_copy:
+    # Most reads of a local copy need none of the rules for an outage, which would take as long as the read.
+    is_plain = not linearizable and timeout is None and min_revision is None
+    if is_plain and (max_age is None or max_age == math.inf) and caller.lifecycle.state is _RUNNING:
+        caller.running_loop().check()
+        view = caller.view
+        is_sole = view.is_sole_copy
+        if is_sole or (_may_use_copy(caller, subject, max_age) and not view.is_down(False)):
             try:
-                found = look(config)
-                if view.is_sole_copy:  # another member may have answered
+                found = look(view.config)
+                if view.is_sole_copy if is_sole else not view.has_moved:  # another member may have answered
                     return found
             except Unavailable:
                 if not caller.serving.calls_outlast_outage():

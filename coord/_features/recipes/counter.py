@@ -42,7 +42,7 @@ class Counter:
     @property
     def value(self) -> int:
         """The counter's current value. This blocks and fails like `ConfigMap.get`."""
-        return read(self)
+        return self._checked(self._config.get(self._key, self.default))
 
     def get(self, *, timeout: float | timedelta | None = None, max_age: float | timedelta | None = None) -> int:
         """Return the current value. Unlike `value`, this waits for the whole timeout in an outage.

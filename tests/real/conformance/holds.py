@@ -29,7 +29,7 @@ def idle(coordinator, name):
 
 
 def catch_up(coordinator):
-    """Return `coordinator` once its plain reads include everything that has been committed."""
+    """Return `coordinator` once its local reads include everything that has been committed."""
     coordinator.config.get("no such key", linearizable=True)
     return coordinator
 

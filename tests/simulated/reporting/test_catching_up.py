@@ -1,5 +1,6 @@
 """The reports of a restarted member that has a leader, but still lacks the latest writes."""
 
+import math
 import random
 
 import pytest
@@ -61,6 +62,6 @@ def test_the_next_host_may_stop_only_after_the_member_has_caught_up(site):
 
 
 def test_a_stale_read_is_not_blamed_on_a_missing_majority(site, caplog):
-    assert "key/39" not in site.group[site.followers[0]].config
+    assert "key/39" not in site.group[site.followers[0]].config.keys(max_age=math.inf)
     assert "has not caught up" in caplog.text
     assert "majority" not in caplog.text

@@ -90,6 +90,22 @@ def test_no_request_precedes_the_expiry(data):
         assert len(node.config) == 0 and node.config.revision < session.opened
 
 
+def test_local_reads_wait_for_the_expiry(data, monkeypatch):
+    store_keys(data)
+    age_record(data, DAY)
+    iterate, readable = Replica.iterate, set()
+
+    def iterate_and_read(replica, now, *inputs):
+        due = iterate(replica, now, *inputs)
+        if not replica.status.is_loading(now):
+            readable.update(replica.machine.store.keys(""))
+        return due
+
+    monkeypatch.setattr(Replica, "iterate", iterate_and_read)
+    with member(data):
+        assert until(lambda: readable) == {"week"}
+
+
 @needs_boot_id
 @pytest.mark.parametrize("clocks", [(0, DAY), (DAY, 0)], ids=["wall clock", "time namespace"])
 def test_one_clock_that_jumps_expires_nothing(data, clocks):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import math
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
@@ -126,7 +127,7 @@ def states(here: coord.Coordinator) -> Calls:
     return {
         "Coordinator.wait_ready": here.wait_ready,
         "Coordinator.wait": lambda timeout: not here.wait(timeout),
-        "ConfigMap.watch": lambda timeout: list(here.config.watch("none", timeout=timeout)) == [],
+        "ConfigMap.watch": lambda timeout: list(here.config.watch("none", timeout=timeout, max_age=math.inf)) == [],
         "Party.leave": lambda timeout: here.party("party").leave(timeout) is None,
     }
 

@@ -1,6 +1,7 @@
 """Local reads of real workers, while their member is killed, frozen, replaced or rolled back."""
 
 import json
+import math
 import os
 import signal
 import subprocess
@@ -54,7 +55,7 @@ def stop(worker):
 
 
 def remember(here, key):
-    until(lambda: here.config.get(key) and caller_of(here).view.local_reads.find(key), "a local read")
+    until(lambda: here.config.get(key, max_age=math.inf) and caller_of(here).view.local_reads.find(key), "a local read")
 
 
 # On a busy machine, six rounds in one test exceed the time limit of a test.
@@ -132,14 +133,14 @@ def test_a_worker_reads_through_a_freeze_of_its_member_and_then_moves_to_another
         here.config.put("flag", 1, timeout=MAX_WAIT)
         remember(here, "flag")
         pause(members[0].pid)
-        assert here.config.get("flag", timeout=0) == 1
+        assert here.config.get("flag", timeout=0, max_age=math.inf) == 1
         other.config.put("flag", 2, timeout=MAX_WAIT)
         written_at = time.monotonic()
 
         def has_new_value():
             elapsed = time.monotonic() - written_at
             age = here.config.age()
-            value = here.config.get("flag", timeout=MAX_WAIT)
+            value = here.config.get("flag", timeout=MAX_WAIT, max_age=math.inf)
             assert value == 2 or age >= elapsed
             return value == 2
 

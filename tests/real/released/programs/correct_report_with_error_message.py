@@ -11,7 +11,7 @@ logging.disable(logging.ERROR)
 
 with coord.open(data_dir="shared", options=coord.Options(default_timeout=60), registry=None) as here:
 
-    @here.once("export", every=10**9)
+    @here.once("export", key=lambda: "monday")
     def export():
         raise OSError("the disk is full")
 

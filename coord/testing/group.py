@@ -79,7 +79,7 @@ class Group:
 
     `group["a"]` is the `coord.Node` of member `a`. Pass it to the code under test, then inject a fault. Data that
     members wrote to disk survives `kill` and `restart`. The group opens no ports and writes no real files. Unlike on
-    real members, a plain read on the leader always includes the writes that have returned on a follower.
+    real members, the leader's local copy always includes the writes that have returned on a follower.
 
     In real time (the default), every node has its own background thread and uses short election timeouts
     (`coord.testing.QUICK`). In virtual time, everything runs on the calling thread. Calls to the group and its nodes
@@ -241,7 +241,7 @@ class Group:
 
     def pause(self, member: str | Node) -> None:
         """Suspend the member until `resume`, as SIGSTOP does. Messages to it are queued, and calls to its node block
-        until they time out. Your own code keeps running, and local reads still work."""
+        until they time out. Your own code keeps running, and reads with `max_age=math.inf` still work."""
         with self._lock:
             name = self._must_run(member, "paused")
             if name in self._paused:

@@ -20,7 +20,7 @@ from coord._platform.mutexes import new_lock
 #: it may have happened, or may still happen; also the outcome of an operation that never ended.
 OK, CONFLICT, FAILED, UNKNOWN = "ok", "conflict", "failed", "unknown"
 
-#: Reads of the config map. GET is confirmed by a quorum, and LOOK reads the process's local copy.
+#: Reads of the config map. GET is current, as a default read is. LOOK may be stale, as with `max_age` or a cache.
 GET, LOOK = "get", "look"
 PUT, DELETE, COMPARE_AND_SET, TRANSACTION = "put", "delete", "compare_and_set", "transaction"
 #: Lock operations. EXPIRE is not a client call, but marks the time from which an unresponsive holder may lose the lock.

@@ -9,6 +9,7 @@ from __future__ import annotations
 import ctypes
 import json
 import logging
+import math
 import os
 import resource
 import sys
@@ -44,14 +45,16 @@ class Served:
         return self._node.config.put(key, value, timeout=timeout, ttl=ttl)
 
     def entry(self, key: str, linearizable: bool = False, timeout: float | None = None) -> list[Any] | None:
-        entry = self._node.config.entry(key, linearizable=linearizable, timeout=timeout)
+        """Return the value and revision of `key`. Unless the read is `linearizable`, it uses the local copy."""
+        max_age = None if linearizable else math.inf
+        entry = self._node.config.entry(key, linearizable=linearizable, timeout=timeout, max_age=max_age)
         return None if entry is None else [entry.value, entry.revision]
 
     def everything(self, timeout: float | None = None) -> dict[str, list[Any]]:
         """Return the value and revision of every key, after a linearizable read."""
         config = self._node.config
         config.get("-", linearizable=True, timeout=timeout)
-        entries = ((key, config.entry(key)) for key in config)
+        entries = ((key, config.entry(key, max_age=math.inf)) for key in config)
         return {key: [entry.value, entry.revision] for key, entry in entries if entry is not None}
 
     def arrive(self, revision: int, timeout: float) -> None:
@@ -107,7 +110,10 @@ class Served:
         pause = threading.Event()
         while not pause.wait(every):
             for key in keys:
-                entry = self._node.config.entry(key)
+                try:
+                    entry = self._node.config.entry(key, max_age=math.inf)
+                except (coord.Unavailable, coord.TooStale):  # the member has no data yet
+                    continue
                 revision = 0 if entry is None else entry.revision
                 if revision != known.get(key, 0):
                     known[key] = revision

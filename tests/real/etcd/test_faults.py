@@ -21,6 +21,8 @@ from coord._consensus.machine.lock_table import EPOCH_SHIFT
 from coord._features.jobs.once import records
 from coord._features.jobs.records import NEWEST
 from coord._platform.clock import clock
+from coord.testing.history import GET, OK, PUT, Found, History
+from coord.testing.linearizability import check_config
 from support.etcd_servers import Etcd, Server, program, soon
 from support.holds import take
 from support.node_group import QUICK, STEADY
@@ -334,8 +336,8 @@ def test_a_watch_ends_behind_a_proxy_that_will_close_its_connection(etcd, monkey
 @pytest.mark.parametrize(
     "faults", [["partition"], pytest.param(["pause", "partition", "kill"], marks=pytest.mark.slow)], ids="-".join
 )
-def test_locks_writes_and_watches_survive_the_loss_of_the_leader(faults):
-    tokens, written, stop, holds = [], [], threading.Event(), []
+def test_locks_writes_reads_and_watches_survive_the_loss_of_the_leader(faults):
+    tokens, written, stop, holds, history = [], [], threading.Event(), [], History()
 
     def contend(client):
         while not stop.wait(0.02):
@@ -343,19 +345,33 @@ def test_locks_writes_and_watches_survive_the_loss_of_the_leader(faults):
                 assert not any(other.held() for other in holds[-3:]), "two holders"
                 holds.append(hold)
                 tokens.append(hold.token)
-                written.append(client.config.put("n", client.config.get("n", 0) + 1))
+                count = client.config.get("n", 0) + 1
+                write = history.begin(clock(), f"writer {hold.token}", PUT, "n", value=count)
+                written.append(client.config.put("n", count))
+                history.ok(clock(), write)
+
+    def read_by_default(client, name):
+        while not stop.wait(0.05):
+            read = history.begin(clock(), name, GET, "n")
+            try:
+                count = client.config.get("n")
+            except coord.Unavailable:
+                history.failed(read)
+            else:
+                history.ok(clock(), read, found=count and Found(count))
 
     def progress():
         goal = len(written) + 9
         until(lambda: len(written) >= goal or [one.result() for one in running if one.done()], "more writes")
 
-    with Etcd(3) as etcd, ThreadPoolExecutor() as pool:
+    with Etcd(3) as etcd, ThreadPoolExecutor(6) as pool:
         clients = [etcd.connect() for _ in etcd.servers]
         for client, server in zip(clients, etcd.servers, strict=True):
             client._backend._gateway._server = "127.0.0.1", server.port
         kept = [take(client, "kept", shared=True) for client in clients]
         watches = [client.config.watch("n", conflate=False, timeout=MAX_WAIT) for client in clients]
         running = [pool.submit(contend, client) for client in clients]
+        running += [pool.submit(read_by_default, client, f"reader {number}") for number, client in enumerate(clients)]
         try:
             for fault in faults:
                 progress()
@@ -374,6 +390,8 @@ def test_locks_writes_and_watches_survive_the_loss_of_the_leader(faults):
         entry = clients[0].config.entry("n")
         assert tokens == sorted(set(tokens)), "tokens do not rise"
         assert entry.value == entry.version == len(written), "a write was lost or applied twice"
+        check_config(history.operations).require_ok()
+        assert any(one.kind == GET and one.outcome == OK for one in history.operations)
         for watch in watches:
             assert [next(watch).revision for _ in written] == written, "a watch has a gap"
         assert all(hold.held() for hold in kept)

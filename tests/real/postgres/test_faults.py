@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import pytest
 
+import coord
 from real.campaigns.parent import call_all
 from real.postgres.campaign_checks import check_locks, check_writes
 from real.postgres.campaign_harness import LARGE_VALUES
@@ -94,6 +97,19 @@ def test_a_running_worker_waits_for_a_restore_to_finish(deploy, damage, argument
     deployment.restore(*arguments)  # fails if the worker has created a table or a row
     until(lambda: not worker.call("problem"), "the worker resumes", interval=0.1)
     assert {kept, worker.call("write")} == set(worker.call("entries"))
+
+
+def test_the_default_reads_of_a_partitioned_worker_are_linearizable(deploy):
+    deployment = deploy(session_ttl=MAX_WAIT)
+    reader, writer = deployment.spawn(default_timeout=1.0), deployment.spawn()
+    writer.call("get", key=reader.call("write"))
+    reader.link.cut()
+    key = writer.call("write")
+    with suppress(coord.Unavailable):
+        reader.call("get", key=key)
+    reader.link.heal()
+    final = reader.call("entries")
+    assert check_writes(deployment, final) == (2, 0)
 
 
 def test_a_write_and_a_lock_survive_a_crash_despite_asynchronous_commits(deploy):

@@ -25,14 +25,20 @@ _POLL_SECONDS = 0.1
 _KEY_SECONDS = 4
 
 
+def _shared_key():
+    return f"shared/{int(clock() / _KEY_SECONDS)}"
+
+
 class Worker:
-    def __init__(self, name, options, url, directory, short_gate, machine):
+    def __init__(self, name, options, url, directory, short_gate, machine, is_older):
         """short_gate: a new epoch waits only for the old leases, and not for clock skew.
         machine: workers notice each other's death only if they have the same number.
+        is_older: the worker runs an earlier release, whose default reads may be stale.
         """
         os.environ["TMPDIR"] = f"{directory}/machine-{machine}"
         os.makedirs(os.environ["TMPDIR"], exist_ok=True)
         self._name, self._url, self._options = name, url, options
+        self._read_options = {"linearizable": True} if is_older else {}
         self._history = history.History(process=name, path=f"{directory}/{name}.history")
         self._locks = Recorder(f"{directory}/{name}.locks", name)
         self._numbers, self._holds, self._offset = itertools.count(), {}, 0.0
@@ -79,11 +85,25 @@ class Worker:
         transaction.commit()
 
     def read(self, key):
-        client = f"reader {next(self._numbers)}"
-        operation = self._history.begin(clock(), client, history.GET, key)
+        """Make a linearizable read, and return the key's revision."""
+        operation = self._begin_read(key)
         entry = self._here.config.entry(key, linearizable=True)
         self._history.ok(clock(), operation, found=entry and history.Found(entry.value, entry.revision))
         return entry.revision if entry else 0
+
+    def get(self, key):
+        """Make a default read, which is checked as linearizable too."""
+        operation = self._begin_read(key)
+        try:
+            value = self._here.config.get(key, **self._read_options)
+        except coord.Unavailable:
+            self._history.failed(operation)
+            raise
+        self._history.ok(clock(), operation, found=value and history.Found(value))
+        return value
+
+    def _begin_read(self, key):
+        return self._history.begin(clock(), f"reader {next(self._numbers)}", history.GET, key)
 
     def entries(self):
         """Return the value and revision of each key. A bytes value is replaced by its length."""
@@ -91,7 +111,7 @@ class Worker:
         return {one.key: [len(one.value) if type(one.value) is bytes else one.value, one.revision] for one in entries}
 
     def _update_shared_key(self):
-        key, value = f"shared/{int(clock() / _KEY_SECONDS)}", f"{self._name} {next(self._numbers)}"
+        key, value = _shared_key(), f"{self._name} {next(self._numbers)}"
         revision = self.read(key)
         operation = self._history.begin(clock(), value, history.COMPARE_AND_SET, key, value=value, revision=revision)
         self._finish_write(operation, lambda: self._here.config.compare_and_set(key, value, revision=revision))
@@ -174,7 +194,12 @@ class Worker:
 
     def start_load(self):
         self._ending.clear()
-        steps = (lambda: self.write(timeout=5), self._update_shared_key, self._hold_briefly)
+        steps = (
+            lambda: self.write(timeout=5),
+            self._update_shared_key,
+            lambda: self.get(_shared_key()),
+            self._hold_briefly,
+        )
         self._load = [threading.Thread(target=self._repeat, args=(step,), daemon=True) for step in steps]
         for thread in self._load:
             thread.start()

@@ -1,7 +1,8 @@
 """The product's `ConfigMap` on simulated clients with caches, and a checker for every read that it returns.
 
 The test's own thread is the caller: while a read blocks, the simulation runs. Each read must match a state of the map
-that is no older than the state of the client's last read, and no older than `age()` or `max_age` allow.
+that is no older than the state of the client's last read, and no older than `age()` or `max_age` allow. A
+read without `max_age` must be current, unless the client caches its keys.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import math
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Callable, Sequence
+from types import SimpleNamespace
 from typing import Any
 
 import coord
@@ -27,6 +29,7 @@ KEYS = ("p/a", "p/b/x", "q/a", "r")
 #: Disjoint, nested in either order, empty, repeated, and none.
 CACHES = (["p/", "q/"], ["p/b/", "p/"], ["", "p/", "p/b/"], ["q/", "q/"], [""], [])
 GOES_BACK, TOO_OLD, BEYOND_MAX_AGE = "a read goes back", "age() is too low", "max_age does not hold"
+NOT_CURRENT = "a default read is not current"
 #: The revision of each key.
 State = dict[str, int]
 
@@ -73,7 +76,8 @@ class Reader:
         caller.loop = _Loop(client)
         caller.view = view = RemoteView(caller, caller.loop, caches)
         caller.loop.post(view.begin)
-        self.config = coord.ConfigMap(caller)
+        # A map that is made from the `Caller` itself would be one of coord's own, which reads locally.
+        self.config = coord.ConfigMap(SimpleNamespace(_caller=caller))
         #: The index in `ReadSimulation.states` of the oldest state that is consistent with this client's reads.
         self.position = 0
 
@@ -87,6 +91,8 @@ class ReadSimulation(ClientSimulation):
         self.times = [-math.inf]
         self._revision = 0
         self.outcomes: Counter[str] = Counter()
+        #: The number of reads that were checked to be current.
+        self.current_reads = 0
         super().__init__(seed, len(caches), rough=rough)
         self.watcher.applied = self._applied
         for client in self.clients.values():
@@ -120,12 +126,12 @@ class ReadSimulation(ClientSimulation):
                 process.propose(commands.put, put_arguments(rng.choice(KEYS), 0, False, None), lambda reply: None)
         self.timeline.after(rng.uniform(0.5, 1.5) if rng.random() < 0.05 else rng.uniform(0, 0.05), self.keep_writing)
 
-    def read(self, reader: Reader, key: str, *, whole_prefix: bool = False, max_age: float | None = None) -> None:
+    def read(self, reader: Reader, key: str, *, whole_prefix: bool = False, max_age: float | None = math.inf) -> None:
         """Read a key, or all keys that start with it, and check the result."""
         config, started_at, age = reader.config, self.timeline.now, reader.config.age()
         try:
             if whole_prefix:
-                entries = config.entries(key, timeout=0.1)
+                entries = config.entries(key, max_age=max_age, timeout=0.1)
             else:
                 entries = list(filter(None, [config.entry(key, max_age=max_age, timeout=0.1)]))
         except (coord.TooStale, coord.Unavailable) as error:
@@ -142,7 +148,9 @@ class ReadSimulation(ClientSimulation):
         what = f"{found} for {key!r} with cache={reader.caches} at {started_at:.3f}, seed {self.seed}"
         assert matches, f"{GOES_BACK}: {what}, after {self.states[reader.position]}"
         reader.position = matches[0]
-        for bound, failure in ((age, TOO_OLD), (max_age, BEYOND_MAX_AGE)):
+        is_current = max_age is None and not key.startswith(tuple(reader.caches))
+        self.current_reads += is_current
+        for bound, failure in ((age, TOO_OLD), (max_age, BEYOND_MAX_AGE), (0.0 if is_current else None, NOT_CURRENT)):
             if bound is not None:
                 due = bisect_left(self.times, started_at - bound) - 1
                 assert matches[-1] >= due, f"{failure}: {what} is older than {bound:.3f} s"
@@ -159,7 +167,8 @@ def read_under_faults(seed: int, seconds: float = 10.0) -> ReadSimulation:
         reader = rng.choice(sim.readers)
         for _ in range(3):
             if rng.random() < 0.2:
-                sim.read(reader, rng.choice(("", "p/", "p/b/", "q/")), whole_prefix=True)
+                prefix = rng.choice(("", "p/", "p/b/", "q/"))
+                sim.read(reader, prefix, whole_prefix=True, max_age=rng.choice((None, math.inf)))
             else:
-                sim.read(reader, rng.choice(KEYS), max_age=rng.choice((None, None, None, 0.05, 0.3, 1.0)))
+                sim.read(reader, rng.choice(KEYS), max_age=rng.choice((None, math.inf, math.inf, 0.05, 0.3, 1.0)))
     return sim

@@ -11,11 +11,12 @@ from coord._client.remote.connection import MemberConnection
 from coord._consensus.machine import commands
 from coord._consensus.wire.client_messages import WatchUpdate
 from coord._features.calls.remote_view import RemoteReader, RemoteView
+from coord._features.config import reads
 from coord._member.clients.renewals import Renewals
 from coord._member.freshness import Freshness
 from coord.testing.hardware import address_of
 from coord.testing.network import between
-from simulated.client.reads import BEYOND_MAX_AGE, GOES_BACK, TOO_OLD, ReadSimulation, read_under_faults
+from simulated.client.reads import BEYOND_MAX_AGE, GOES_BACK, NOT_CURRENT, TOO_OLD, ReadSimulation, read_under_faults
 from simulated.client.simulation import NAMES
 from support.rewrite import Edit, rewritten
 from support.slow import seed_parameters
@@ -23,8 +24,8 @@ from support.slow import seed_parameters
 
 @pytest.mark.parametrize("seed", seed_parameters(1, 2))
 def test_reads_under_faults(seed):
-    outcomes = read_under_faults(seed).outcomes
-    assert min(outcomes["cached"], outcomes["asked"]) > 20, outcomes
+    sim = read_under_faults(seed)
+    assert min(sim.outcomes["cached"], sim.outcomes["asked"], sim.current_reads) > 20, sim.outcomes
 
 
 def steady(*caches):
@@ -179,6 +180,11 @@ def random_faults(first_seed=0):
 
 
 MUTANTS = {
+    "a default read uses the member's copy": (
+        (random_faults,),
+        NOT_CURRENT,
+        Edit(reads, "_attempt", "linearizable or not (is_local or is_sole)", "linearizable"),
+    ),
     "a cached read does not raise the floor": (
         (two_caches,),
         GOES_BACK,

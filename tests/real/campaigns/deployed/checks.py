@@ -18,7 +18,8 @@ def check_config(recorded: Recorded, final: Iterable[dict[str, list[Any]]]) -> d
     return {
         "writes": own["writes"],
         "linearizable reads": own["reads"],
-        "plain reads": own["local reads"],
+        "default reads among them": checker.count_default_reads(recorded),
+        "local reads": own["local reads"],
         "reads with a bounded age": checker.check_ages(recorded, log),
         "watch events": own["watched"],
         # 0 if the search reached its limit of steps, which fails the run.

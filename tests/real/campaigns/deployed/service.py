@@ -70,7 +70,8 @@ def _attach(settings: dict[str, Any], cache: list[str]) -> coord.Client:
 
 def _work(settings: dict[str, Any], slot: str, here: coord.Client) -> NoReturn:
     directory = Path(settings["directory"])
-    workload = Workload(here, directory, f"{slot[0]}/{slot[1:]}-{os.getpid()}", settings["seed"])
+    process, is_cached = f"{slot[0]}/{slot[1:]}-{os.getpid()}", bool(settings["workers"][slot])
+    workload = Workload(here, directory, process, settings["seed"], is_cached)
     status: dict[str, Any] = {"pid": os.getpid()}
     while True:
         if "rested" not in status and (directory / REST).exists():

@@ -36,7 +36,7 @@ def check_config(*reads: Call, watched: tuple[int, ...] = (1, 2, 3), final: int 
 
 
 def test_a_correct_history_passes_every_check() -> None:
-    checked = check_config(read("look", 4, 1), read("look", 5, 2, as_of=2.5), read("read", 6, 3))
+    checked = check_config(read("look", 4, 1), read("look", 5, 2, as_of=2.5), read("read", 6, 3, is_default=True))
     assert all(checked.values()), checked
 
 

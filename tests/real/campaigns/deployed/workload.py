@@ -6,6 +6,7 @@ Calls on the config map are recorded in a `.history` file, and calls on locks in
 from __future__ import annotations
 
 import contextlib
+import math
 import random
 from concurrent.futures import Future
 from functools import partial
@@ -14,12 +15,12 @@ from typing import Any
 
 import coord
 from coord._platform.clock import clock
-from real.campaigns.faults.clients import KEY_SECONDS, KEYS, PREFIX, TIMEOUTS, Clients
+from real.campaigns.faults.clients import DEFAULT_READER, KEY_SECONDS, KEYS, PREFIX, TIMEOUTS, Clients
 from real.campaigns.faults.record import OK, REFUSED, UNKNOWN, Recorder
 
 STEADY = "steady writer"
 #: The clients that must succeed in every worker after a fault has healed.
-ACTIVITIES = ("writer 0", STEADY, "reader 0", "looker", "max_age reader", "age reader", "short holder")
+ACTIVITIES = ("writer 0", STEADY, "reader 0", DEFAULT_READER, "looker", "max_age reader", "age reader", "short holder")
 #: Seconds between two asynchronous writes. They do not wait for each other, so the load continues during a stall.
 STEADY_SECONDS = 0.2
 #: Reads with a bounded age choose among the keys of this many past seconds, mostly among the latest.
@@ -59,7 +60,7 @@ class _ProgressRecorder(Recorder):
 class Workload(Clients):
     """Runs until `stop`. Only the watch continues after that."""
 
-    def __init__(self, here: coord.Client, directory: Path, process: str, seed: int) -> None:
+    def __init__(self, here: coord.Client, directory: Path, process: str, seed: int, is_cached: bool) -> None:
         """`process` starts with the host's name and a slash."""
         stem = process.replace("/", "")
         self._history = _ProgressRecorder(directory / f"{stem}.history", process)
@@ -68,7 +69,7 @@ class Workload(Clients):
         # Replaying a long run in every new worker would take most of the CPU time.
         since = max(1, _applied_index(here) - 500)
         load = {"pace": 0.25, "value_bytes": 0, "writers": 1, "readers": 1}
-        super().__init__(here, self._history, seed=f"{seed} {process}", watch_from=since, **load)
+        super().__init__(here, self._history, seed=f"{seed} {process}", watch_from=since, is_cached=is_cached, **load)
         more = [
             self._thread(self._write_steadily, STEADY),
             self._thread(self._read_with_max_age, "max_age reader"),
@@ -96,13 +97,6 @@ class Workload(Clients):
     def _tell_roles(self) -> None:
         """Do nothing: a client has no role."""
 
-    def _local(self, client: str, key: str) -> tuple[Any, int]:
-        try:
-            return super()._local(client, key)
-        except coord.Unavailable:
-            # Unlike a member, a client needs an answer even for a plain read.
-            return None, 0
-
     # -- Steady writes
 
     def _write_steadily(self, client: str, rng: random.Random) -> None:
@@ -125,19 +119,19 @@ class Workload(Clients):
     def _read_with_max_age(self, client: str, rng: random.Random) -> None:
         while not self._ending.wait(rng.uniform(0, self._pace)):
             max_age = rng.uniform(0.3, 2.0)
-            self._read_as_of(client, rng, clock() - max_age, max_age=max_age)
+            self._read_as_of(client, rng, clock() - max_age, max_age)
 
     def _read_after_age(self, client: str, rng: random.Random) -> None:
         while not self._ending.wait(rng.uniform(0, self._pace)):
             now = clock()
-            self._read_as_of(client, rng, max(0.0, now - self._node.config.age()))
+            self._read_as_of(client, rng, max(0.0, now - self._node.config.age()), math.inf)
 
-    def _read_as_of(self, client: str, rng: random.Random, as_of: float, **bound: float) -> None:
+    def _read_as_of(self, client: str, rng: random.Random, as_of: float, max_age: float) -> None:
         """Make a read that must include every write that was acknowledged before the time `as_of`."""
         key = _key_at(as_of - _PAST_SECONDS * rng.random() ** 3, rng.randrange(KEYS))
-        number = self._history.begin(client, "look", key=key, as_of=as_of, **bound)
+        number = self._history.begin(client, "look", key=key, as_of=as_of, max_age=max_age)
         try:
-            self._answer(number, self._node.config.entry(key, timeout=rng.uniform(*TIMEOUTS), **bound))
+            self._answer(number, self._node.config.entry(key, timeout=rng.uniform(*TIMEOUTS), max_age=max_age))
         except (coord.TooStale, coord.Unavailable):
             self._history.end(number, REFUSED)
 

@@ -195,6 +195,11 @@ def check_linearizable_reads(recorded: Recorded, log: Log) -> int:
     return checked
 
 
+def count_default_reads(recorded: Recorded) -> int:
+    """Return how many of the reads that are checked as linearizable had no option."""
+    return sum(call.outcome == OK and "is_default" in call.asked for call in recorded.of("read"))
+
+
 def _begun(recorded: Recorded) -> dict[Any, float]:
     return {value: call.invoked for call in recorded.calls for value in call.writes.values() if value is not None}
 
@@ -234,7 +239,7 @@ def check_conflicts(recorded: Recorded, log: Log) -> int:
 
 
 def check_local_reads(recorded: Recorded, log: Log) -> int:
-    """Check that the plain reads of a process are monotonic, and include its own writes."""
+    """Check that the local reads of a process are monotonic, and include its own writes."""
     checked = 0
     by_process: dict[tuple[str, str], list[Call]] = defaultdict(list)
     for call in recorded.calls:

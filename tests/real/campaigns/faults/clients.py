@@ -6,15 +6,17 @@ history is short enough to search.
 
 from __future__ import annotations
 
+import math
 import random
 import re
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Any
 
 import coord
 from coord._platform.clock import clock
-from real.campaigns.faults.record import CONFLICT, REFUSED, UNKNOWN, Recorder
+from real.campaigns.faults.record import CONFLICT, OK, REFUSED, UNKNOWN, Recorder
 
 PREFIX = "k/"
 #: The number of keys in use at a time, and the seconds until they change.
@@ -25,11 +27,15 @@ TIMEOUTS = (0.4, 2.5)
 #: Seconds to wait after a rejection, so that the clients of a partitioned member do not spin.
 PAUSE_AFTER_REFUSAL = 0.02
 ROLE_SECONDS = 0.02
+DEFAULT_READER = "default reader"
 _ROLE = re.compile(r"(\S+) in term (\d+), leader (\S+):")
 
 
 class Clients:
-    """The client threads of one member. They run until `stop` is called."""
+    """The client threads of one member. They run until `stop` is called.
+
+    is_cached: the coordinator has a `cache=` of the keys, so its default reads are checked as local reads.
+    """
 
     def __init__(
         self,
@@ -42,11 +48,13 @@ class Clients:
         writers: int,
         readers: int,
         watch_from: int = 1,
+        is_cached: bool = False,
     ) -> None:
         self._node = node
         self._recorder = recorder
         self._seed = seed
         self._pace = pace
+        self._is_cached = is_cached
         self._padding = "." * value_bytes
         self._ending = threading.Event()
         #: The latest revision that the watch has delivered.
@@ -54,6 +62,7 @@ class Clients:
         self._note_resyncs()
         self._threads = [self._thread(self._write, f"writer {number}") for number in range(writers)]
         self._threads += [self._thread(self._read, f"reader {number}") for number in range(readers)]
+        self._threads.append(self._thread(self._read_by_default, DEFAULT_READER))
         self._threads.append(self._thread(self._look, "looker"))
         self._watching = [threading.Thread(target=self._watch, args=("watch", watch_from), daemon=True)]
         self._watching.append(threading.Thread(target=self._tell_roles, daemon=True))
@@ -173,35 +182,45 @@ class Clients:
         """Make linearizable reads in a loop."""
         while not self._ending.wait(rng.uniform(0, self._pace)):
             key = self._key(rng)
-            number = self._recorder.begin(client, "read", key=key)
-            try:
-                entry = self._node.config.entry(key, linearizable=True, timeout=rng.uniform(*TIMEOUTS))
-            except (coord.Unavailable, coord.IdentityError):
-                self._recorder.end(number, REFUSED)
-                self._ending.wait(PAUSE_AFTER_REFUSAL)
-            except coord.CoordError:
-                self._recorder.end(number, REFUSED)
-                raise
-            else:
-                self._answer(number, entry)
+            with self._reading(client, "read", key) as number:
+                self._answer(number, self._node.config.entry(key, linearizable=True, timeout=rng.uniform(*TIMEOUTS)))
+
+    def _read_by_default(self, client: str, rng: random.Random) -> None:
+        """Make reads without any option in a loop. They must be linearizable too."""
+        while not self._ending.wait(rng.uniform(0, self._pace)):
+            key = self._key(rng)
+            with self._reading(client, "look" if self._is_cached else "read", key, is_default=True) as number:
+                if rng.random() < 0.75:
+                    self._recorder.end(number, OK, value=self._node.config.get(key))
+                else:
+                    self._answer(number, self._node.config.entry(key))
+
+    @contextmanager
+    def _reading(self, client: str, op: str, key: str, **asked: Any) -> Iterator[int]:
+        """Record the start of a read, and its failure if the block raises. The block records the result."""
+        number = self._recorder.begin(client, op, key=key, **asked)
+        try:
+            yield number
+        except (coord.Unavailable, coord.TooStale, coord.IdentityError):
+            self._recorder.end(number, REFUSED)
+            self._ending.wait(PAUSE_AFTER_REFUSAL)
+        except coord.CoordError:
+            self._recorder.end(number, REFUSED)
+            raise
 
     def _look(self, client: str, rng: random.Random) -> None:
-        """Make plain reads of the local replica in a loop."""
+        """Read the local replica in a loop."""
         while not self._ending.wait(rng.uniform(0, 2 * self._pace)):
             self._local(client, self._key(rng))
 
     def _local(self, client: str, key: str) -> tuple[Any, int]:
-        number = self._recorder.begin(client, "look", key=key)
-        try:
-            entry = self._node.config.entry(key)
-        except coord.CoordError:
-            self._recorder.end(number, REFUSED)
-            raise
-        return self._answer(number, entry)
+        with self._reading(client, "look", key) as number:
+            return self._answer(number, self._node.config.entry(key, max_age=math.inf))
+        return None, 0  # a client has no member, or a new member has no data yet
 
     def _answer(self, number: int, entry: coord.Entry | None) -> tuple[Any, int]:
         value, revision = (None, 0) if entry is None else (entry.value, entry.revision)
-        self._recorder.end(number, "ok", value=value, revision=revision)
+        self._recorder.end(number, OK, value=value, revision=revision)
         return value, revision
 
     # -- Watching

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 import threading
 import time
 from functools import partial
@@ -137,7 +138,7 @@ class FaultyServed(Served):
             handler.addFilter(block)
 
     def local(self, key: str) -> Any:
-        return self._node.config.get(key)
+        return self._node.config.get(key, max_age=math.inf)
 
 
 def start(

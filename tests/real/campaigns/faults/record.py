@@ -147,7 +147,20 @@ def read_records(paths: Iterable[Path]) -> Recorded:
     recorded = Recorded()
     for path in sorted(paths):
         _read_process(path, recorded)
+    _add_revisions(recorded)
     return recorded
+
+
+def _add_revisions(recorded: Recorded) -> None:
+    """Add the revision to each read that returned only a value, which is possible because values are unique."""
+    revisions = {event.value: event.revision for watched in recorded.watches for event in watched.events}
+    revisions |= {value: call.revision for call in recorded.acknowledged() for value in call.writes.values()}
+    revisions[None] = 0
+    for call in recorded.of("read", "look"):
+        if call.outcome == OK and "revision" not in call.answer:
+            value = call.answer["value"]
+            assert value in revisions, f"{call.client} found {value!r}, which is not in the history"
+            call.answer["revision"] = revisions[value]
 
 
 def _read_process(path: Path, recorded: Recorded) -> None:

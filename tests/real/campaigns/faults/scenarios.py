@@ -155,6 +155,7 @@ def check(recorded: Recorded, everything: list[dict[str, list[Any]]], alone: Ite
     """Run all checkers, and return the number of items that each covered."""
     checked = checker.check_all(recorded)
     checked.update(second_opinion.check_shared(recorded))
+    checked["default reads"] = checker.count_default_reads(recorded)
     checked["end"] = checker.check_end(recorded, everything)
     if alone:
         checked["alone"] = checker.check_alone(recorded, alone)

@@ -369,6 +369,11 @@ def timeout_error(unsent: bool, seconds: float, why: str, leader: str | None) ->
     return OutcomeUnknown(f"no answer within {seconds:g} s: {why}{_CHECK_BEFORE_RETRY}", leader=leader)
 
 
+def is_no_answer(error: BaseException) -> bool:
+    """Return whether `error` is an Unavailable from `timeout_error`."""
+    return str(error).endswith(_SAFE_TO_RETRY)
+
+
 def without_retry_advice(error: BaseException) -> str:
     """Return the message of an error for the log, if coord retries the request itself."""
     return str(error).removesuffix(_SAFE_TO_RETRY).removesuffix(_CHECK_BEFORE_RETRY)

@@ -522,7 +522,7 @@ class ConfigMap(MutableMapping[str, Any]):
         time. Watches on other keys do not slow a write down.
 
         initial: first report the existing keys as put events, then the changes. The call waits for current keys, as
-            `get` does.
+            `get` does, and `timeout` does not shorten that wait.
         max_age: accept existing keys that are this many seconds old. See `get`.
         conflate: if true, a slow reader gets only the latest change of each key. If the member had to catch up from a
             snapshot, the reader gets only the resulting differences. If false, the watch delivers every change, or

@@ -12,9 +12,8 @@ from datetime import timedelta
 from typing import Any, TypeVar
 
 from coord._client.moved import moved
-from coord._client.view import UNKNOWN, ConfigReader
+from coord._client.view import UNKNOWN, ConfigReader, is_no_answer
 from coord._features.calls.caller import Caller
-from coord._features.calls.local_view import LocalView
 from coord._features.locks import blocks
 from coord._features.running.enclosing import is_inside_block, is_inside_work
 from coord._process.coordinators.lifecycle import State
@@ -166,9 +165,9 @@ class Attempts:
         if loop is None or not caller.has_started:
             raise error
         loop.local.own.outage.has_failed_read = is_down
-        if isinstance(caller.view, LocalView):
-            caller.view.await_data(0.0)  # its error explains why a member has no data
-        raise caller.no_answer(True, None) from None
+        if not is_no_answer(error):
+            raise error
+        raise caller.no_answer(True, None) from None  # which reports the time of all attempts
 
     def _limit(self, seconds: float) -> None:
         now = self._caller.clock()

@@ -124,7 +124,7 @@ class Machines:
     def __init__(self, directory: Path, running: ExitStack, listing: str) -> None:
         self.directory, self._running = directory, running
         self._peers = {name: f"tcp://127.0.0.1:{free_port()}" for name in ("node", "b", "c")}
-        self._listed = {"peers": self._peers} if listing == "peers" else {"seeds": [*self._peers.values()], "expect": 2}
+        self._listed = {listing: self._peers if listing == "peers" else [*self._peers.values()], "expect": 2}
         run_shell("coord keygen key", directory)
         with coord.open(data_dir=directory / "node", registry=None) as old:
             old.config["kept"] = "yes"

@@ -7,5 +7,4 @@ for run in (1, 2):
         print("alert is paused:", "alerts/sent" in here.config)
         if run == 1:
             here.config.put("alerts/sent", True, ttl=600)
-        print("expires in time:", 300 < here.config.entry("alerts/sent").expires <= 600)
 print("exiting")

@@ -196,6 +196,9 @@ class ReplicaStatus:
         reports = self.survey.recent_reports()
         if serving := [name for name in reports if reports[name].serves_writes]:
             reasons.append(f"the group works according to {', '.join(sorted(serving))}")
+        core = self._replica.core
+        if silent and not core.log.last_index and core.election.expect and core.name in core.voters:
+            reasons.append(f"a new group needs {core.election.expect} of its members for its first start")
         return "; ".join(reasons) or "an election is in progress"
 
     def leader_connection_error(self) -> str:

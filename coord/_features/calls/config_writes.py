@@ -49,9 +49,9 @@ class Entry:
     version: int
     #: The session that owns an ephemeral key, or 0 for other keys.
     session: int
-    #: Seconds until the key expires, in cluster time, which pauses while there is no leader. None if the key has no
-    #: TTL, if this entry comes from a `Conflict`, or if the client has only just started. A client's cache does not
-    #: reflect renewals by other processes, but a linearizable read does.
+    #: Seconds until the key expires, in cluster time, which pauses while a group of several members has no leader.
+    #: None if the key has no TTL, if this entry comes from a `Conflict`, or if the client has only just started. A
+    #: client's cache does not reflect renewals by other processes, but a linearizable read does.
     expires: float | None = field(default=None, compare=False)
 
 

@@ -10,7 +10,7 @@ from coord._consensus.machine.records import KeyRecord
 from coord._consensus.machine.values import decode_value
 from coord._features.calls.caller import Caller
 from coord._features.config.config_map import ConfigMap
-from coord._features.config.own_keys import OWN_PREFIX as OWN_PREFIX
+from coord._features.config.own_keys import OWN_PREFIX
 from coord.errors import Conflict
 
 

@@ -14,6 +14,7 @@ from coord._backends.control.stored_state import StoredCoordinator
 from coord._consensus.storage.directory import IDENTITY
 from coord._consensus.storage.offline import last_written, read_stopped
 from coord._features.jobs.records import timestamp
+from coord._member.downtime import hide_expired_keys
 from coord.cli.output import local_time
 from coord.errors import StorageError
 
@@ -70,7 +71,9 @@ def _read(path: str) -> StoppedMember | None:
             membership, index = stopped.membership, stopped.final_index
             if membership is None or not index:
                 return None
-            coordinator = StoredCoordinator(stopped.identity, membership, replay(stopped, index).machine)
+            machine = replay(stopped, index).machine
+            hide_expired_keys(stopped, machine)
+            coordinator = StoredCoordinator(stopped.identity, membership, machine)
             return StoppedMember(path, coordinator, stopped.last_index - index, last_written(path))
     except FileNotFoundError as error:
         raise StorageError(f"Cannot read {path!r}: {error}. A member may be starting there. Try again.") from error

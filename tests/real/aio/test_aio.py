@@ -4,6 +4,7 @@ calls."""
 from __future__ import annotations
 
 import asyncio
+import math
 import threading
 from collections.abc import Awaitable, Callable
 from pathlib import Path
@@ -493,7 +494,8 @@ def test_reads_of_an_empty_member_never_wait_on_the_event_loop(monkeypatch: pyte
         nonlocal loading
         peers = {name: f"ipc://{tmp_path}/{name}" for name in "abc"}
         async with coord.aio.Node("a", bind=peers["a"], peers=peers, data_dir=tmp_path / "d", registry=None) as node:
-            assert await node.config.get("k") is None  # the group cannot be reached
+            with pytest.raises(coord.Unavailable):
+                await node.config.get("k", timeout=0.1, max_age=math.inf)  # the group cannot be reached
             loading = True
             waited_on.clear()
             with pytest.raises(coord.Unavailable, match="has no data yet"):

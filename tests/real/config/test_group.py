@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import threading
 from collections.abc import Callable
 from typing import Any
@@ -19,6 +20,8 @@ def test_every_member_reads_its_own_writes_immediately(three: Group) -> None:
     for number in range(10):
         for name, node in three.nodes.items():
             revision = node.config.put(name, number)
+            entry = node.config.entry(name, max_age=math.inf)
+            assert (entry.value, entry.revision) == (number, revision)
             assert node.config[name] == number
             assert node.config.revision >= revision
     converged(*three.nodes.values())
@@ -31,7 +34,8 @@ def test_local_reads_are_monotonic(three: Group, leader: PartitionableNode) -> N
     def read() -> None:
         newest = revision = -1
         while not stop.is_set():
-            value, now = reader.get("k", 0), reader.revision
+            entry = reader.entry("k", max_age=math.inf)
+            value, now = (entry.value, entry.revision) if entry else (0, 0)
             if value < newest or now < revision:
                 went_back.append((newest, value, revision, now))
             newest, revision = value, now
@@ -139,7 +143,7 @@ def test_writes_apply_exactly_once_after_a_partition_longer_than_the_session_ttl
     # This write is in flight when the session expires, and must not be applied twice.
     waiting = cut.config.put_async("waiting", 1)
     until(lambda: other.config.get("owned") is None, "the end of the session")
-    assert cut.config["owned"] == 1, "the partitioned member no longer has the key"
+    assert cut.config.get("owned", max_age=math.inf) == 1, "the partitioned member no longer has the key"
     cut.reconnect()
     assert cut.config.update("count", lambda count: count + 1) == 1
     assert waiting.exception(MAX_WAIT) is None
@@ -184,18 +188,19 @@ def test_a_member_whose_session_opened_and_expired_during_a_partition_writes_aga
 
 
 @pytest.mark.parametrize("three", [QUICK], indirect=True)
-def test_without_a_quorum_reads_are_local_and_writes_raise_unavailable(three: Group) -> None:
+def test_without_a_quorum_only_reads_with_max_age_succeed(three: Group) -> None:
     lone = three.followers()[0]
     lone.config["k"] = 1
     three.stop(*[name for name in three.nodes if name != lone.name])
     until(lambda: lone.status().leader is None, "the member to notice the loss of its leader")
-    assert lone.config["k"] == 1
-    assert dict(lone.config.items()) == lone.config.snapshot() == {"k": 1}
+    assert lone.config.get("k", max_age=math.inf) == 1
+    assert lone.config.items(max_age=math.inf) == [("k", 1)]
     assert lone.status().quorum_ok is False
     cases: list[Callable[[], Any]] = [
         lambda: lone.config.put("k", 2, timeout=0.2),
         lambda: lone.config.delete("k", timeout=0.2),
         lambda: lone.config.compare_and_set("k", 2, revision=coord.ABSENT, timeout=0.2),
+        lambda: lone.config.get("k", timeout=0.2),
         lambda: lone.config.get("k", linearizable=True, timeout=0.2),
         lambda: lone.config.update("k", lambda value: value + 1, timeout=0.2),
         lambda: lone.config.transaction(timeout=0.2).commit(),

@@ -171,7 +171,7 @@ def test_recipes(here):
             assert list(party.members()) == ["m"]
         barrier = here.double_barrier(text(f"{name}-double"), 1)
         assert barrier.enter(MAX_WAIT)
-        assert any(f"/{name}-double/" in key for key, _ in here.config.items(linearizable=True))
+        assert any(f"/{name}-double/" in key for key in here.config.keys("coord/"))
         assert barrier.leave(MAX_WAIT)
 
 

@@ -27,6 +27,7 @@ from support.etcd_servers import Etcd, soon
 from support.node_group import STEADY
 from support.schedule_sets import check_items, store_items
 from support.waiting import MAX_WAIT, until
+from support.whole_map import all_items
 
 _names = itertools.count()
 
@@ -94,7 +95,7 @@ class SourceGroup(ExitStack):
     def check_moved(self):
         new = self.new()
         assert not self.is_open()
-        assert dict(new.config.items()) == self.keys
+        assert all_items(new.config) == self.keys
         with new.lock("l") as hold:
             assert hold.token >> 39 > self.token >> 39
 

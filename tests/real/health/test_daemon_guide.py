@@ -25,7 +25,7 @@ from support.waiting import LONG_WAIT, MAX_WAIT, until
 VARIABLES, TRANSFER = blocks(PAGE, "sh")
 #: The guide links to these commands, and gives its own names and directory for them.
 (ADD,) = (
-    block.replace(" b ", " web-2 ").replace(" c ", " witness ").replace("--data-dir shared", "-d /var/lib/alerts")
+    block.replace(" b ", " web-2 ").replace(" c ", " witness ").replace("/var/lib/orders", "/var/lib/alerts")
     for block in blocks(read("fixed-machines"), "sh")
     if "coord member add" in block
 )

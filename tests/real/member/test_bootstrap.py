@@ -36,7 +36,7 @@ def test_two_emptied_members_of_three_start_no_group(directory: str) -> None:
         group.start("b", "c")
         until(lambda: any(map(has_been_offered_a_majority, group.nodes.values())))
         assert [node.status().term for node in group.nodes.values()] == [0, 0]
-        with pytest.raises(coord.Unavailable, match="there is no response from a"):
+        with pytest.raises(coord.Unavailable, match=r"there is no response from a.*a new group needs 3 of its members"):
             group.nodes["b"].config.put("invoices", 1, timeout=0.1)
 
 

@@ -105,7 +105,7 @@ def test_the_documented_procedure_keeps_the_data_and_the_tokens_under_load(direc
         assert second.evaluate('here.config.get("kept", linearizable=True, timeout=60)') == "yes"
         assert b.evaluate("here.health().ready()")
 
-        run_shell(local(add), directory / "node")
+        run_shell(local(add).replace("/var/lib/orders", "shared"), directory / "node")
         until(lambda: b.evaluate("sum(member.voter for member in here.cluster.members())") == "3", "three voters")
         for worker in first, second, b, c:
             worker.await_locks()

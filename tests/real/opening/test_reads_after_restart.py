@@ -33,7 +33,7 @@ def test_a_host_that_restarts_alone_keeps_the_last_write(host, monkeypatch):
         patch.setattr(WriteAheadLog, "close", WriteAheadLog.release)
         for here in a, b, c:
             here.stop(0.5)
-    assert host("a").config["flag"] == "new"
+    assert host("a").config.get("flag", max_age=float("inf")) == "new"
 
 
 def test_the_first_read_waits_until_the_member_has_caught_up(host, monkeypatch):

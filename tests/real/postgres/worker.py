@@ -107,7 +107,8 @@ class Worker:
 
     def entries(self):
         """Return the value and revision of each key. A bytes value is replaced by its length."""
-        entries = self._here.config.entries(linearizable=True, timeout=MAX_WAIT)
+        read = self._here.config.entries
+        entries = [*read(linearizable=True, timeout=MAX_WAIT), *read("coord/", linearizable=True, timeout=MAX_WAIT)]
         return {one.key: [len(one.value) if type(one.value) is bytes else one.value, one.revision] for one in entries}
 
     def _update_shared_key(self):

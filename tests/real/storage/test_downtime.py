@@ -90,6 +90,15 @@ def test_no_request_precedes_the_expiry(data):
         assert len(node.config) == 0 and node.config.revision < session.opened
 
 
+def test_commands_omit_the_expired_keys_of_a_stopped_member(data, capsys):
+    store_keys(data)
+    until(lambda: not is_locked(str(data)))
+    age_record(data, DAY)
+    assert main(["ls", "-d", str(data)]) == 0
+    listed = capsys.readouterr().out
+    assert "week" in listed and "hour" not in listed
+
+
 def test_local_reads_wait_for_the_expiry(data, monkeypatch):
     store_keys(data)
     age_record(data, DAY)

@@ -137,6 +137,7 @@ CALLS = {
     "Coordinator.transaction": lambda here, **duration: entered(here.transaction(**duration)),
     "Cluster.add": lambda here, **duration: here.cluster.add(here.name, REQUIRED["address"], **duration),
     "ConfigMap.watch": lambda here, **duration: entered(here.config.watch(**duration)),
+    "Party.watch": lambda here, **duration: entered(here.party("party").watch(lambda members: None, **duration)),
     "Election.lead": lambda here, **duration: entered(here.election("election").lead(**duration)),
     "Lock.acquire": acquire,
     "DoubleBarrier.leave": leave,

@@ -16,4 +16,10 @@ class Difference(NamedTuple):
     upgrade_step: str = ""
 
 
-DIFFERENCES: dict[str, Difference] = {}
+DIFFERENCES: dict[str, Difference] = {
+    "update_in_place": Difference(
+        "The update replaced the list by None.",
+        {"exit_code": 1, "output": ["['main']", "exiting"], "traceback": True, "warnings": []},
+        "`update` raises `TypeError` if its function changes a list or dict in place",
+    ),
+}

@@ -58,7 +58,7 @@ def test_each_break_has_an_upgrade_step_in_the_changelog():
     for name, difference in DIFFERENCES.items():
         assert difference.upgrade_step in steps, name
         assert not (difference.upgrade_step and name.startswith("correct_")), f"{name} must not be affected"
-        fails_now = difference.fields.get("exit_code") or difference.fields.get("has_traceback")
+        fails_now = difference.fields.get("exit_code") or difference.fields.get("traceback")
         assert difference.upgrade_step or not fails_now, f"{name} now fails, so it needs an upgrade step"
 
 

@@ -118,9 +118,9 @@ def test_tasks_end_before_the_successor_starts(group, cause):
 def test_each_leader_loads_the_last_checkpoint(group):
     first, second = group.followers(MAX_WAIT)
 
-    def lagging_get(key, default, *, linearizable=False):
-        # A member has normally caught up when it is elected, so simulate the lag that a plain read may have.
-        return second.config.get(key, default, linearizable=True) if linearizable else default
+    def lagging_get(key, default, *, max_age=None):
+        # A member has normally caught up when it is elected, so simulate the lag that its local copy may have.
+        return second.config.get(key, default) if max_age is None else default
 
     lagging = Mock(election=second.election, config=Mock(wraps=second.config, get=lagging_get))
     work = Work()

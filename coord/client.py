@@ -56,8 +56,8 @@ class Client(Coordinator):
     The client is attached to one member at a time and sends its reads to that member. If the connection is lost, the
     client attaches to another member and keeps its session, locks and watches.
 
-    Plain reads are monotonic and include the client's own writes. They block until the member responds, and raise
-    `Unavailable` if no member does. `timeout=0` therefore fails, except for keys in `cache` or reads from memory.
+    Reads are current, except for keys in `cache`. They block until the member has answered, which needs a quorum unless
+    they pass `max_age`. `timeout=0` therefore fails, except for keys in `cache` or reads from memory.
 
     The constructor does not connect. Call `start`, or use a `with` statement.
 

@@ -285,6 +285,7 @@ class ConfigMap:
             commands.check_key(prefix)
         timeout = in_seconds(timeout)
         options = WatchOptions(prefix, from_revision, initial, conflate, timeout, exact, max_age, retry)
+        options = options._replace(has_callback=callback is not None)
         if retry:
             check_retry(callback, options)
         begin = partial(open_watch, self._bridge.caller, options)

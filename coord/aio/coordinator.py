@@ -129,7 +129,7 @@ class Coordinator:
 
     @property
     def has_copy(self) -> bool:
-        """Whether default reads use a local copy of the map, as they do on a member and on PostgreSQL."""
+        """Whether reads with `max_age` use this process's own copy of the map, as on a member and on PostgreSQL."""
         return isinstance(self._caller.view, LocalView)
 
     @property

@@ -149,6 +149,8 @@ class Caller:
     def _reset(self) -> None:
         #: `keep_running` has been called.
         self._owns_state = False
+        #: A read has timed out while it waited for the start. Each attempt to start has a new loop.
+        self.has_failed_start = False
         self.pid = os.getpid()
         self.loop: Loop | None = None
         #: Functions to call once there is a loop, each with its `activity` and `served`.

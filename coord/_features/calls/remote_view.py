@@ -256,8 +256,11 @@ class RemoteView(ConsensusView):
         return type(text) is str and self.caches.covers(text)
 
     def is_down(self, needs_quorum: bool) -> bool:
-        if self._connection.selector.attached_address is None:
-            return self._connection.selector.round_failed
+        selector = self._connection.selector
+        if selector.attached_address is None:
+            # A worker's rounds do not fail while its host expects a member, so that reads wait through a takeover.
+            has_given_up = selector.round_failed or self.remote.own.outage.has_failed_read
+            return has_given_up or selector.awaits_group or bool(selector.why_paused())
         return needs_quorum and not self._connection.leader
 
     @property

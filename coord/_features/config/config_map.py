@@ -475,7 +475,7 @@ class ConfigMap(MutableMapping[str, Any]):
         """
         misuse.record_write(key)
         arguments = prepare_put(self._caller, key, value, ephemeral, ttl)
-        return self._caller.propose_async(commands.put, arguments, self._await_start(timeout), self._revision_in)
+        return self._caller.propose_async(commands.put, arguments, timeout, self._revision_in)
 
     def compare_and_set_async(
         self,
@@ -490,7 +490,7 @@ class ConfigMap(MutableMapping[str, Any]):
         """Start a `compare_and_set`, and return a future that resolves to the new revision."""
         arguments = (*prepare_put(self._caller, key, value, ephemeral, ttl), check_revision(revision))
         misuse.record_write(key)
-        return self._caller.propose_async(commands.put, arguments, self._await_start(timeout), self._revision_in)
+        return self._caller.propose_async(commands.put, arguments, timeout, self._revision_in)
 
     def delete_async(
         self, key: str, *, revision: int | None = None, timeout: float | timedelta | None = None
@@ -498,7 +498,7 @@ class ConfigMap(MutableMapping[str, Any]):
         """Start a `delete`, and return a future that resolves to True if the key existed."""
         misuse.record_write(key)
         arguments = delete_arguments(key, revision)
-        return self._caller.propose_async(commands.delete, arguments, self._await_start(timeout), self._existed)
+        return self._caller.propose_async(commands.delete, arguments, timeout, self._existed)
 
     # -- watching
 
@@ -566,9 +566,8 @@ class ConfigMap(MutableMapping[str, Any]):
         returns None. If the next event might have ended the loop soon, coord warns once per process that the code after
         the loop did not run. A function that catches the error causes no warning.
         """
-        options = WatchOptions(
-            prefix, from_revision, initial, conflate, in_seconds(timeout), exact, max_age, retry, self._is_own
-        )
+        options = WatchOptions(prefix, from_revision, initial, conflate, in_seconds(timeout), exact, max_age, retry)
+        options = options._replace(has_callback=callback is not None, is_own=self._is_own)
         with suggesting_retry(self._caller):
             return watch_keys(self._caller, options, callback, on_end)
 

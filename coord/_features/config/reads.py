@@ -25,6 +25,8 @@ _Seconds = float | timedelta | None
 _RUNNING = State.RUNNING
 #: Seconds between two checks of whether an outage has become known, while the group is down.
 _CHECK_SECONDS = 1.0
+#: The least time for a further attempt while the group seems to be up.
+_SLOW_SECONDS = 9.0
 
 
 def value(caller: Caller, key: str) -> bytes | None:
@@ -57,13 +59,14 @@ def read(
         caller.running_loop().check()
         view = caller.view
         is_sole = view.is_sole_copy
-        if is_sole or (_may_use_copy(caller, subject, max_age) and not view.is_down(False)):
+        if (is_sole or _may_use_copy(caller, subject, max_age)) and not view.is_down(False):
             try:
                 found = look(view.config)
                 if view.is_sole_copy if is_sole else not view.has_moved:  # another member may have answered
                     return found
             except Unavailable:
                 if not caller.serving.calls_outlast_outage():
+                    _record_failure(caller)
                     raise
     attempts = Attempts(caller, subject, linearizable, timeout, max_age, min_revision)
     while True:
@@ -155,17 +158,22 @@ class Attempts:
             self.arguments.update(timeout=math.inf, max_age=None)
             return
         if caller.clock() < self._attempt_ends_at:
-            raise error  # either more time would not help, or the attempt has had all the time
+            # Either more time would not help, or the attempt has had all the time.
+            if is_no_answer(error):
+                _record_failure(caller)
+            raise error
         loop = caller.loop_with_engine
         is_down = loop is not None and caller.view.is_down(True)
         if caller.clock() < self._deadline:
             self._check_outage()
-            self._limit(_CHECK_SECONDS if is_down and not _waits_like_write(caller) else math.inf)
+            if _waits_like_write(caller):
+                self._limit(math.inf)
+            else:
+                # If the group seems to be up, the read may just be slow, as for a large range, and needs more time.
+                self._limit(_CHECK_SECONDS if is_down else max(3 * self.arguments["timeout"], _SLOW_SECONDS))
             return
-        if loop is None or not caller.has_started:
-            raise error
-        loop.local.own.outage.has_failed_read = is_down
-        if not is_no_answer(error):
+        _record_failure(caller)
+        if not caller.has_started or not is_no_answer(error):
             raise error
         raise caller.no_answer(True, None) from None  # which reports the time of all attempts
 
@@ -177,7 +185,9 @@ class Attempts:
     def _check_outage(self) -> None:
         """Raise Unavailable if the group is known to be unavailable, unless the caller is of a kind that waits."""
         caller = self._caller
-        if (loop := caller.loop_with_engine) is None or not loop.local.own.outage.is_known or not loop.running:
+        if (loop := caller.loop_with_engine) is None or not loop.running:
+            return
+        if not loop.local.own.outage.is_known and not (caller.has_failed_start and caller.lifecycle.start_pending):
             return
         view, subject = caller.view, self._subject
         if subject is not None and view.is_cached(subject) and view.has_data():
@@ -192,6 +202,14 @@ class Attempts:
                 f"timeout to wait for the group, or {remedy}.",
                 leader=view.leader(),
             ) from None
+
+
+def _record_failure(caller: Caller) -> None:
+    """Record that a read has used up its time. The outage is then known, if the group is still not ready."""
+    if caller.lifecycle.start_pending:
+        caller.has_failed_start = True
+    elif (loop := caller.loop_with_engine) is not None:
+        loop.local.own.outage.has_failed_read = caller.view.is_down(True) or not caller.view.is_ready()
 
 
 def _waits_like_write(caller: Caller) -> bool:

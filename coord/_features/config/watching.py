@@ -67,6 +67,7 @@ class WatchOptions(NamedTuple):
     exact: bool = False
     max_age: float | timedelta | None = None
     retry: bool = False
+    has_callback: bool = False
     #: coord's own watch, which starts from the local copy and reports all keys.
     is_own: bool = False
 
@@ -301,11 +302,11 @@ def describe_watch(prefix: str) -> str:
 
 def await_current_keys(caller: Caller, options: WatchOptions) -> None:
     """Wait until a watch that starts next gets current keys, or keys that are recent enough for `max_age`."""
-    if caller.has_started and isinstance(view := caller.view, RemoteView) and view.awaits_group:
-        return  # the keys arrive once the group has formed, and are all new
+    if options.has_callback and caller.has_started and isinstance(caller.view, RemoteView) and caller.view.awaits_group:
+        return  # a first roll-out must not fail, and the callback gets current keys once this host has joined
     # The first attempt of a retried watch must return, even while a server is loading.
     timeout = caller.default_timeout if options.retry or options.timeout is not None else None
-    reads.read(caller, attrgetter("revision"), None, timeout=timeout, max_age=options.max_age)
+    reads.read(caller, attrgetter("revision"), options.prefix, timeout=timeout, max_age=options.max_age)
 
 
 def _open(

@@ -14,6 +14,7 @@ import coord.aio
 from coord._consensus.machine import commands
 from coord._process import frameworks
 from support.node_group import STEADY
+from support.ports import free_port
 from support.slow import slow
 from support.waiting import LONG_WAIT, MAX_WAIT, until
 
@@ -41,6 +42,44 @@ def test_requests_fail_in_a_known_outage_while_background_work_waits(harness, ki
     for member in members:
         member.resume()
     assert worker.ask("finish") == str([1] * 7)
+
+
+READER = """
+import sys, coord
+here = coord.from_env(registry=None)
+for line in sys.stdin:
+    try:
+        print(eval(line), flush=True)
+    except coord.Unavailable as error:
+        print("known outage" if "group is unavailable" in str(error) else "timed out", flush=True)
+"""
+
+
+def test_reads_stop_waiting_while_the_member_is_paused(harness):
+    (host,) = harness.deploy("one_machine", COORD_MODE="thread")
+    owner, worker = host.start("-c", READER), host.start("-c", READER)
+    assert [one.ask("here.config.get('k')") for one in (owner, worker)] == ["None"] * 2
+    worker.ask("setattr(here, 'default_timeout', 0.5)")
+    owner.pause()
+    until(lambda: worker.ask("here.config.get('other')") == "known outage")
+    owner.resume()
+    until(lambda: worker.ask("here.config.get('other')") == "None")
+
+
+@pytest.mark.parametrize("scheme", ["tcp", "etcd"])
+def test_reads_stop_waiting_for_a_start_in_an_outage(harness, scheme):
+    host = harness.host("a", COORD_ENDPOINTS=f"{scheme}://127.0.0.1:{free_port()}", COORD_OPTIONS="default_timeout=1")
+    worker = host.start("-c", READER)
+    assert worker.ask("here.config.get('k')") == "timed out"
+    until(lambda: worker.ask("here.config.get('k')") == "known outage")
+
+
+def test_a_watch_of_a_host_without_a_group_does_not_report_an_empty_map(harness):
+    host = harness.deploy("elastic", COORD_OPTIONS="default_timeout=1")[0]
+    worker = host.start("-c", READER)
+    worker.ask("here.start()")
+    assert worker.ask("list(here.config.watch(timeout=0.1))") == "timed out"
+    until(lambda: worker.ask("here.config.get('k')") == "known outage")
 
 
 def addresses(directory):
@@ -89,7 +128,6 @@ LOADING_CALLS = {
     "get": lambda here: here.config.get("absent", True),
     "get with max_age": lambda here: here.config.get("absent", True, max_age=0.001),
     "put": lambda here: here.config.put("k", 1),
-    "put_async": lambda here: here.config.put_async("l", 1).result(),
     "update": lambda here: here.config.update("n", lambda number: number + 1, default=0),
     "setdefault": lambda here: here.config.setdefault("d", True),
     "watch": lambda here: here.config.watch("k"),

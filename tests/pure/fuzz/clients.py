@@ -94,6 +94,8 @@ _QUERIES: dict[str, list[Any]] = {
     "hold": ["jobs/1", ONE, 5, 9, False],
     "change": [ADD, "c", "tcp://127.0.0.1:3", 0],
     "job_records": ["", "recent", ""],
+    "count_except": ["", "db/"],
+    "destination": [],
     "probe_links": [],
 }
 assert {name: len(arguments) for name, arguments in _QUERIES.items()} == _ARGUMENTS

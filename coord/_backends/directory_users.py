@@ -2,18 +2,24 @@
 
 Those processes may still hold locks, and every trace of them in the directory is gone. Each process that uses a
 directory therefore also keeps a lock file outside of it, which is named after the path and the member's incarnation.
-Processes of other users and containers do not see these files.
+Processes of other users and containers do not see these files. Clients have none, so their member's file covers them.
 """
 
 from __future__ import annotations
 
 import hashlib
 import os
+from collections.abc import Callable, Iterable
 
+from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._consensus.machine.sessions import SessionRecord
 from coord._consensus.storage.directory import no_longer_belongs_to
+from coord._member.clients.connections import AttachedClient
+from coord._member.replica import Replica
 from coord._platform import process_locks
 from coord._platform.clock import clock
 from coord._platform.interrupts import ignoring
+from coord._platform.mutexes import new_lock
 
 #: Seconds for which a member may still renew leases, until it notices that its directory is gone.
 _DETECTION_SECONDS = 1.0
@@ -26,18 +32,66 @@ class DirectoryUser(process_locks.ProcessLock):
 
     def __init__(self, path: str, incarnation: int, session_ttl: float) -> None:
         """Create the lock file. `path` is the directory's real path. A failure is only logged."""
-        self._path, self._incarnation = path, incarnation
-        # A holder gets as long as a silent one: its lease, and then the default lock-delay.
-        self._wait = 2 * session_ttl + _DETECTION_SECONDS
+        self._path, self._incarnation, self._session_ttl = path, incarnation, session_ttl
+        #: The time until which the mark applies even if this process has ended.
+        self._until = 0.0
         name = f"{_prefix(path)}{incarnation:x}-{os.urandom(8).hex()}"
-        super().__init__(name, f"{self._wait} 0", process_locks.fixed_directory())
+        super().__init__(name, _content(_wait_for(session_ttl), 0.0), process_locks.fixed_directory())
+
+    def outlast_for(self, session_ttl: float) -> None:
+        """Keep the mark in effect for a session with this TTL that is renewed now. 0 means that there is none."""
+        if session_ttl or self._until:
+            self._until = clock() + _wait_for(session_ttl) if session_ttl else 0.0
+            with ignoring(OSError):
+                self.rewrite(_content(_wait_for(max(session_ttl, self._session_ttl)), self._until))
 
     def outlast_if_deleted(self) -> None:
         """If the directory is gone, keep the mark in effect for clients that may outlive this process."""
         if no_longer_belongs_to(self._path, self._incarnation):
-            with ignoring(OSError):
-                self.rewrite(f"{self._wait} {clock() + self._wait}")
+            if self._until < clock() + _wait_for(self._session_ttl):
+                self.outlast_for(self._session_ttl)
             self.close()
+
+    def release(self) -> None:
+        if self._until > clock():
+            self.close()
+        else:
+            super().release()
+
+
+class ClientMarker:
+    """Extends a member's mark while it has clients other than workers, whose leases survive its stop or death."""
+
+    def __init__(self, user: DirectoryUser, replica: Replica, is_worker: Callable[[bytes], bool]) -> None:
+        self._user, self._replica, self._is_worker = user, replica, is_worker
+        #: The live sessions of those clients. A client that has lost its connection still has its lease.
+        self._sessions: dict[int, SessionRecord] = {}
+        #: The loop may outlive a stop that has timed out, and must then not write to the closed file.
+        self._lock = new_lock()
+        self._is_finished = False
+
+    def before_reply(self, client: AttachedClient) -> None:
+        """Update the mark before a client learns that its session has opened or ended."""
+        is_live = client.session in self._replica.machine.sessions
+        if is_live != (client.session in self._sessions) and not self._is_worker(client.route):
+            self.update()
+
+    def update(self) -> None:
+        """Call this periodically on the loop thread."""
+        live, attached = self._replica.machine.sessions, self._replica.service.sessions
+        clients = [session for session, client in attached.items() if not self._is_worker(client.route)]
+        self._sessions = {session: live[session] for session in (*self._sessions, *clients) if session in live}
+        self._mark(self._sessions.values(), is_last=False)
+
+    def finish(self) -> None:
+        """Call this after the member has stopped. A session without lock requests can then no longer get a lock."""
+        self._mark([session for session in self._sessions.values() if session.requests], is_last=True)
+
+    def _mark(self, sessions: Iterable[SessionRecord], *, is_last: bool) -> None:
+        with self._lock:
+            if not self._is_finished:
+                self._is_finished = is_last
+                self._user.outlast_for(max((session.ttl for session in sessions), default=0) / NANOSECONDS)
 
 
 def wait_for_earlier_users(path: str, incarnation: int) -> float:
@@ -49,9 +103,18 @@ def wait_for_earlier_users(path: str, incarnation: int) -> float:
                 wait, until = map(float, record.content.split())
                 if record.is_held:
                     waits.append(wait)
-                elif until - clock() <= wait:  # otherwise, the machine has rebooted since
+                elif until - clock() <= wait + _DETECTION_SECONDS:  # otherwise, the machine has rebooted since
                     waits.append(until - clock())
     return max(waits)
+
+
+def _wait_for(session_ttl: float) -> float:
+    # A holder gets as long as a silent one: its lease, and then the default lock-delay.
+    return 2 * session_ttl + _DETECTION_SECONDS
+
+
+def _content(wait: float, until: float) -> str:
+    return f"{wait:16.3f} {until:16.3f}"  # a rewrite must not shorten the line
 
 
 def _prefix(path: str) -> str:

@@ -72,6 +72,48 @@ def test_the_wait_covers_the_clients_of_a_member_that_has_stopped(directory: Pat
         assert is_gated(new)
 
 
+@pytest.mark.parametrize(
+    ("end", "client_state", "waits"),
+    [
+        ("terminate", "holding", True),
+        ("kill", "holding", True),
+        ("terminate", "idle", False),
+        ("kill", "stopped", False),
+    ],
+)
+def test_the_wait_covers_clients_that_outlive_their_member(harness, end: str, client_state: str, waits: bool) -> None:
+    """Only the client has a long session. The directory is deleted after the member has ended."""
+    host, address = harness.host("old"), next(free_addresses())
+    settings = {"bind": address, "data_dir": str(host.data_dir), "registry": None}
+    old = host.start("-m", "coord", "node", "--name", "a", "--bind", address, "--data-dir", str(host.data_dir))
+    client = coord.Client(address, options=SMALL).start(MAX_WAIT)
+    try:
+        hold = client.lock("held").acquire()
+        if client_state == "idle":
+            hold.release()
+            client.config["released"] = True
+        elif client_state == "stopped":
+            client.stop()
+        getattr(old, end)()
+        until(lambda: not old.is_running, "the member has ended")
+        host.data_dir.rename(host.directory / "deleted")
+        with coord.Node("a", **settings) as new:
+            assert is_gated(new) == waits
+    finally:
+        client.stop(0.0)
+
+
+def test_a_restart_with_the_same_data_does_not_wait_for_clients(directory: Path) -> None:
+    address = next(free_addresses())
+    settings = {"bind": address, "data_dir": directory / "data", "options": SMALL, "registry": None}
+    client = coord.Client(address, options=SMALL)
+    with coord.Node("a", **settings):
+        hold = client.start(MAX_WAIT).lock("held").acquire()
+    with coord.Node("a", **settings) as again, client:
+        assert not is_gated(again)
+        assert hold.held()
+
+
 @pytest.mark.parametrize("names", ["abc", "ab"])
 def test_a_fixed_group_waits_if_all_of_its_directories_are_deleted(directory: Path, opened: Opener, names: str) -> None:
     """Without one of its members, the group stays at a protocol version that has no gate."""

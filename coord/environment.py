@@ -158,6 +158,7 @@ def from_env(
         guard.checks_shell_syntax = True
         if settings.is_alone:
             guard.finders = [partial(_find_mistakes, given, settings), late.find_mistakes]
+            guard.is_fallback = not variables.text("data_dir")
     caller.serving.set_argument(serve)
     shutdown.exit_on_sigterm(stop_on_sigterm)
     caller.serving.explicit = True
@@ -210,8 +211,7 @@ class _LateVariables:
 
     def find_mistakes(self) -> list[Mistake]:
         names = " and ".join(map(variables.name_of, self._changed(setting_warnings.LINKS_AND_FILE)))
-        failure = f"from_env() had already read the environment when the application set {names}."
-        return [Mistake(failure, setting_warnings.LOAD_EARLIER)] if names else []
+        return [setting_warnings.set_too_late(names)] if names else []
 
     def _changed(self, names: Iterable[str]) -> dict[str, str]:
         return {

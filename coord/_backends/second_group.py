@@ -48,6 +48,8 @@ class SecondGroupGuard(StartGuard):
         self.finders: list[Callable[[], list[Mistake]]] = []
         #: Whether the group's name and the path may come from variables or files, which no shell has processed.
         self.checks_shell_syntax = False
+        #: Whether the directory applies only because COORD_DATA_DIR counted as unset.
+        self.is_fallback = False
         self._awaits_members = False
         self._warning = WarnOnce()
 
@@ -58,6 +60,8 @@ class SecondGroupGuard(StartGuard):
         if not self._awaits_members:
             self._check_alone()
         if is_new:
+            if self.is_fallback:
+                refuse_mistakes(setting_warnings.ignored_directories(self._directory), self._directory)
             if self.checks_shell_syntax:
                 refuse_shell_syntax(self._config.group, self._path)
             self._refuse_other_directory()
@@ -65,7 +69,8 @@ class SecondGroupGuard(StartGuard):
     def before_use(self, loop: Loop) -> None:
         if self._awaits_members and _count_members(loop) == 1:
             self._check_alone()
-        self.finders = []  # a variable that is set from now on must not fail a restart or a forked child
+        # A variable that is set from now on must not fail a restart or a forked child.
+        self.finders, self.is_fallback = [], False
 
     def _check_alone(self) -> None:
         name = self._config.name or ALONE
@@ -113,11 +118,11 @@ def guard_of(here: HasCaller) -> SecondGroupGuard | None:
     return guard if isinstance(guard, SecondGroupGuard) else None
 
 
-def refuse_mistakes(mistakes: list[Mistake]) -> None:
+def refuse_mistakes(mistakes: list[Mistake], new_directory: str = "") -> None:
     """Raise ConfigurationError for the mistakes of a machine that is alone, unless it is meant to be. A test warns."""
     if not mistakes or variables.is_single_machine():
         return
-    message = setting_warnings.describe(mistakes)
+    message = setting_warnings.describe(mistakes, new_directory)
     if not frameworks.is_under_test():
         raise ConfigurationError(message)
     _log.warning("%s", message)

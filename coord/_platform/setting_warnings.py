@@ -13,6 +13,7 @@ from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from coord._platform.logs import blocking_logger
+from coord._platform.paths import expand_path
 from coord._platform.strings import variable
 from coord._platform.variables import NAMES, PREFIX, name_of, text
 
@@ -40,14 +41,20 @@ _COMMENT = re.compile(r"(^|\s)#")
 
 
 class Mistake(NamedTuple):
-    """A setting that was meant to connect this machine to others, and does not. Both fields are whole sentences."""
+    """A setting that was meant to lead this process to its group, and does not. Both fields are whole sentences."""
 
     failure: str
     remedy: str
 
 
-def describe(mistakes: list[Mistake]) -> str:
+def describe(mistakes: list[Mistake], new_directory: str = "") -> str:
+    """Return the message for mistakes that leave this machine alone, or that create a group in `new_directory`."""
     failures, remedies = (" ".join(dict.fromkeys(sentences)) for sentences in zip(*mistakes, strict=True))
+    if new_directory:
+        return (
+            f"{failures} That would create a group in {new_directory!r}, which shares no locks, leaders or jobs with "
+            f"the one in the intended directory. {remedies}"
+        )
     return f"{failures} {ALONE} {remedies} If there is only one machine, set COORD_SINGLE_MACHINE=1."
 
 
@@ -106,9 +113,34 @@ def alone_by_accident(arguments: Mapping[str, object]) -> list[Mistake]:
             if setting in LINKS_AND_FILE:
                 mistakes.append(Mistake(failure, f"Rename {name} to {name_of(setting)}."))
         elif has_address or names_address(name):
-            remedy = "Use COORD_ENDPOINTS for PostgreSQL, etcd or an existing group, or COORD_SEEDS to form a group."
+            remedy = (
+                "Use COORD_ENDPOINTS for PostgreSQL, etcd or an existing group, or COORD_SEEDS to form a group. If "
+                f"{name} has another purpose, remove or rename it."
+            )
             mistakes.append(Mistake(failure, remedy))
     return mistakes
+
+
+def ignored_directories(directory: str) -> list[Mistake]:
+    """Return each sign that COORD_DATA_DIR, which counted as unset, was meant to replace the real path `directory`."""
+    name, mistakes = name_of("data_dir"), []
+
+    def differs(path: str | None) -> bool:
+        return os.path.realpath(expand_path(path or directory)) != directory
+
+    if name in os.environ and not text("data_dir"):
+        mistakes.append(Mistake(f"{name} is empty, so it counts as unset.", f"Give {name} a value, or remove it."))
+    elif differs(text("data_dir")):
+        mistakes.append(set_too_late(name))
+    return mistakes + [
+        Mistake(f"The environment variable {other} has no effect.", f"Rename {other} to {name}, or remove it.")
+        for other in _unknown_variables()
+        if _resembled_setting(other) == "data_dir" and differs(variable(other))
+    ]
+
+
+def set_too_late(names: str) -> Mistake:
+    return Mistake(f"from_env() had already read the environment when the application set {names}.", LOAD_EARLIER)
 
 
 def names_address(name: str) -> bool:

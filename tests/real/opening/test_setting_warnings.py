@@ -55,6 +55,7 @@ def assert_refused(start, expected):
         ({"COORD_ENDPOINT": URL}, {}, "Rename COORD_ENDPOINT to COORD_ENDPOINTS"),
         ({"COORD_CONNECTION": URL}, {}, "COORD_CONNECTION has no effect"),
         ({"COORD_HOSTS": "a,b"}, {}, "COORD_HOSTS has no effect"),
+        ({"COORD_METRICS_HOST": "127.0.0.1"}, {}, "COORD_METRICS_HOST has another purpose, remove or rename it"),
         ({"DJANGO_COORD_ENDPOINTS": URL}, {}, "DJANGO_COORD_ENDPOINTS has no effect"),
     ],
 )
@@ -146,6 +147,30 @@ def test_a_variable_that_is_set_before_the_start_prevents_it(monkeypatch, in_pro
     here = coord.from_env(data_dir="d", registry=None)
     monkeypatch.setenv("COORD_ENDPOINTS", URL)
     assert_refused(here.start, "already read the environment when the application set COORD_ENDPOINTS")
+
+
+@pytest.mark.parametrize(
+    ("early", "late", "expected"),
+    [
+        ({"COORD_DATA_DIR": ""}, {}, "COORD_DATA_DIR is empty"),
+        ({"COORD_DATADIR": "e"}, {}, "Rename COORD_DATADIR to COORD_DATA_DIR"),
+        ({}, {"COORD_DATA_DIR": "e"}, "when the application set COORD_DATA_DIR"),
+    ],
+)
+def test_an_ignored_data_directory_is_refused_only_in_a_new_group(monkeypatch, in_production, early, late, expected):
+    set_variables(monkeypatch, early)
+    here = coord.from_env(data_dir="d", registry=None)
+    set_variables(monkeypatch, late)
+    assert_refused(here.start, expected)
+    coord.open(data_dir="d", registry=None).stop()
+    here.start().stop()
+
+
+@pytest.mark.parametrize("name", ["COORD_DATA_DIR", "COORD_DATADIR"])
+def test_an_ignored_variable_may_name_the_directory_in_use(monkeypatch, in_production, name):
+    here = coord.from_env(data_dir="d", registry=None)
+    monkeypatch.setenv(name, "./d")
+    here.start().stop()
 
 
 def test_other_late_variables_only_warn(monkeypatch, in_production, caplog):

@@ -6,7 +6,7 @@ import argparse
 
 from coord._backends.control.errors import FAILED, OK, CommandError
 from coord.cli.connection.selection import selected
-from coord.cli.data.config import check_type, print_entry, value_of, warn_about_string
+from coord.cli.data.config import print_entry, replacement, value_of, warn_about_string
 from coord.cli.flags import add_node_arguments, add_timeout
 from coord.cli.output import print_json, printable, report
 from coord.cli.subparsers import Subparsers
@@ -51,7 +51,7 @@ def put(args: argparse.Namespace) -> int:
     with selected(args).connect() as client:
         old = None if args.json else client.call("register_get", args.timeout, name=args.key)
         if old is not None and args.if_version in (None, old["version"]):
-            check_type(args, value, old["value"])
+            value = replacement(args, value, old["value"])
         version = client.call("register_set", args.timeout, name=args.key, value=value, version=args.if_version)
     warn_about_string(args, value)
     print_json({"name": args.key, "version": version} if args.output == "json" else version)

@@ -145,6 +145,18 @@ def test_a_constant_needs_json(workdir, command):
     assert "Pass --json false" in error_line(2, *command, "k", "-", "-d", str(workdir), stdin="false\n")
 
 
+@pytest.mark.parametrize("group", ["embedded"], indirect=True)
+def test_stdin_over_bytes_stays_bytes(group):
+    group.here.config["k"] = b"\xff"
+    group.here.register("k").set(b"\xff")
+    for command in ["put"], ["register", "set"]:
+        assert "has the type bytes" in error_line(2, *command, "k", "5", *group.flags)
+        done = run(*command, "k", "-", *group.flags, stdin="5")
+        assert (done.returncode, done.stderr) == (0, "")
+    assert stored(group, "") == {"k": b"5"}
+    assert group.here.register("k").get() == b"5"
+
+
 def test_coords_own_keys_are_listed_only_under_their_prefix(group):
     group.here.config.put("coord/counter/a", 1)
     group.here.config.put("coordinates", 2)

@@ -19,7 +19,7 @@ from coord._consensus.machine.values import pack
 OPEN_SESSION, EXPIRE_SESSION, TICK, SET_LIMITS, REPORT_HASH, SET_EPOCH, SET_ROSTER = 1, 2, 3, 4, 5, 6, 7
 SET_ID_PREFIX, CLOSE_GATE, LIMIT_TTL = 8, 9, 10
 BEGIN_EPOCH = 11
-OPEN_GATE = 12
+OPEN_GATE = 12  # only in the logs of earlier releases
 CLOSE_SESSION = 16
 PUT, DELETE, TRANSACTION = 32, 33, 34
 COMMIT, RESOLVE, ACKNOWLEDGE = 35, 36, 37
@@ -163,11 +163,6 @@ def begin_epoch(token: int, wait: int = 0, unix_time: int = 0, recovered: bool =
     command does nothing if an epoch is already set and `recovered` is false. `unix_time` is as in `close_gate`.
     """
     return pack((BEGIN_EPOCH, token, wait, unix_time, recovered))
-
-
-def open_gate() -> bytes:
-    """Let the next tick resume lock grants, without changing the tokens. Requires protocol version 6."""
-    return pack((OPEN_GATE,))
 
 
 def limit_ttl(ttl: int) -> bytes:

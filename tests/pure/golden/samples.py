@@ -23,6 +23,7 @@ from coord._consensus.raft.messages import HardState, Persist, SnapshotMeta
 from coord._consensus.storage.directory import StoredIdentity, open_directory
 from coord._consensus.storage.disk import DiskStorage
 from coord.testing.memory_disk import MemoryDisk
+from pure.machine.lock_scenarios import open_gate
 
 SECOND = 1_000_000_000
 TERM = 3
@@ -226,7 +227,7 @@ COMMANDS_OF[6] = [
         make.begin_epoch(1, SECOND, 1_800_000_000, True),
         (11, 1, SECOND, 1_800_000_000, True),
     ),
-    ("open gate", make.open_gate(), (12,)),
+    ("open gate", open_gate(), (12,)),
 ]
 
 

@@ -15,6 +15,11 @@ TERM = 3
 EPOCH = 5
 
 
+def open_gate() -> bytes:
+    """Return the command with which earlier releases let the next tick resume lock grants."""
+    return commands.pack((commands.OPEN_GATE,))
+
+
 class Locks:
     """Applies commands to one machine in order. Each command takes its session's next sequence number."""
 

@@ -11,7 +11,7 @@ from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.lock_table import EPOCH_SHIFT
 from coord._consensus.machine.state_machine import Machine
 from coord._member.epoch import CLOCK_SKEW, epoch_at, gate_command, restore_command, start_command, token_at
-from pure.machine.lock_scenarios import EPOCH, MINUTE, A, B, Locks
+from pure.machine.lock_scenarios import EPOCH, MINUTE, A, B, Locks, open_gate
 
 pytestmark = pytest.mark.one_python
 
@@ -127,4 +127,4 @@ def test_a_move_reports_the_epoch_of_the_highest_token():
 
 def test_open_gate_leaves_an_open_gate_open() -> None:
     machine = after(commands.begin_epoch(8 << EPOCH_SHIFT))
-    assert after(commands.open_gate(), machine).locks.granting
+    assert after(open_gate(), machine).locks.granting

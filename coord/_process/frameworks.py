@@ -82,15 +82,25 @@ def is_test_run() -> bool:
 
 def is_under_test() -> bool:
     """Return whether this process may be running tests, or was started by a test under pytest."""
-    return is_test_run() or _may_run_tests() or bool(os.environ.get("PYTEST_CURRENT_TEST"))
+    return has_tests() or bool(os.environ.get("PYTEST_CURRENT_TEST"))
+
+
+def has_tests() -> bool:
+    """Return whether this process itself may be running tests."""
+    return is_test_run() or _may_run_tests()
 
 
 def is_interactive() -> bool:
     """Return whether this process runs a notebook, or has a terminal as its standard input."""
+    return is_notebook() or os.isatty(0)
+
+
+def is_notebook() -> bool:
+    """Return whether this process runs a notebook or Python's own prompt, where a user runs code again."""
     for module, function in (("IPython", "get_ipython"), ("marimo", "running_in_notebook")):
         if getattr(imported(module), function, lambda: None)():
             return True
-    return os.isatty(0)
+    return hasattr(sys, "ps1")
 
 
 def _has_django_test_environment() -> bool:

@@ -618,7 +618,7 @@ class Coordinator:
 
         If the same function is declared again with the same timetable, as in an application factory, it replaces the
         old function with a warning. `replace=True` suppresses the warning. To run a function on two schedules, register
-        the undecorated function under two names.
+        the undecorated function under two names. A function from another source file is never the same function.
 
         Raises ConfigurationError for an invalid argument, or if the name has another schedule and `replace` is false.
         Raises TypeError if the function has other required parameters, or is a coroutine or generator function.
@@ -761,9 +761,9 @@ class Coordinator:
         """Decorate a function so that it runs only in the process that leads the election `name`.
 
         In all other processes a call returns None, or raises NotHeld if `otherwise` is "raise". A parameter named
-        `leadership` receives the `Leadership`. A transfer or a stop keeps the leadership until the running calls have
-        ended. `resign` does not wait for them. A call that has started returns the function's result or raises its
-        exception, even if the leadership was lost meanwhile.
+        `leadership` receives the `Leadership`. A transfer, a stop, a crashed hook and the end of `run` or `lead` keep
+        the leadership until the running calls have ended. `resign` after `volunteer` does not wait for them. A call
+        that has started returns the function's result or raises its exception, even if the leadership was lost.
 
         Put this decorator below any decorator that registers the function, such as a route. The `leadership` parameter
         follows the same rules as the `hold` parameter of `locked`.
@@ -791,8 +791,10 @@ class Coordinator:
         """Campaign in the election named "leader", and call `fn(leadership)` each time this process is elected.
 
         Use this method as a decorator. The function may omit the parameter. Only a process that serves campaigns.
-        Several functions run one after another, so give each long-running loop its own `election`. Raises TypeError for
-        a coroutine or generator function.
+        All processes of a group share this election, so give the loop of another service its own `election`.
+
+        Raises TypeError for a coroutine or generator function. Raises ConfigurationError for a second function, with
+        the exceptions of `Election.on_elected`.
         """
         return elections.on_leader(self._caller, fn)
 

@@ -9,22 +9,18 @@ frameworks build their calls from it, and the wrapper accepts the calls that thi
 from __future__ import annotations
 
 import re
-import sys
 import warnings
 import weakref
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial, update_wrapper
-from inspect import BoundArguments, Parameter, Signature, isawaitable, signature, unwrap
+from inspect import BoundArguments, Parameter, Signature, isawaitable, unwrap
 from types import MethodType
 from typing import Any, NoReturn, Protocol
 
-from coord._features.response_models import ShownSignature
+from coord._features.shown_signature import ShownSignature, has_strings, hide_annotations, signature_of
 from coord._features.usage import misuse
 from coord._platform.callbacks import check_callable, check_result, check_sync, implementation, is_async, name_of
-
-if sys.version_info >= (3, 14):
-    from annotationlib import Format
 
 #: The name of a lock or job: a literal string, or a function of the call's arguments.
 Name = str | Callable[..., str]
@@ -35,9 +31,8 @@ _POSITIONAL = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD, Param
 _NAMED = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
 _VARIADIC = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 _INSTANCES = ("self", "cls")
-#: The attribute of a wrapper that can skip calls. `functools.wraps` copies it to the wrappers of outer decorators.
-_MAY_SKIP = "_coord_may_skip"
-#: The attribute of a wrapper that lists its `leader_only` decorators, outermost first. It is copied in the same way.
+#: The attribute of a wrapper that lists its `leader_only` decorators, outermost first. `functools.wraps`
+#: copies it to the wrappers of outer decorators.
 _GUARDS = "_coord_guards"
 #: The attribute that has the `id` of the outermost `leader_only` wrapper, so that its copies can be told apart.
 _GUARD_ID = "_coord_guard_id"
@@ -104,12 +99,8 @@ class Decorated:
         #: The argument for the signature's `self`, if a framework has bound it and calls therefore omit it.
         self._omitted = _omitted_instance(self._fn, declared)
         self._injected = _injection_points(declared, injected, self.label, len(self._omitted))
-        self._shown = ShownSignature([one for one in declared.parameters.values() if one.name not in self._injected])
-        self._shown.function = self._fn
-        self._shown.may_skip = may_skip or any(hasattr(one, _MAY_SKIP) for one in (self._fn, implementation(self._fn)))
-        # An inner decorator's response model lacks `| None` if only this decorator can skip a call.
-        has_inner_model = isinstance(declared, ShownSignature) and declared.function is not None
-        self._replaces_signature = bool(self._injected) or has_inner_model
+        self._shown = Signature([one for one in declared.parameters.values() if one.name not in self._injected])
+        self._has_strings = has_strings(declared)
         # Another decorator may supply or consume arguments, and still show the signature of the function that it wraps.
         self._signature_is_exact = not any(hasattr(one, "__wrapped__") for one in (self._fn, implementation(self._fn)))
         if not self._signature_is_exact and _takes_other_positions(self._fn, declared):
@@ -226,15 +217,17 @@ class Decorated:
         # Partials and callable objects have no name for `update_wrapper` to copy.
         wrapper.__name__ = self.label.removesuffix(".__call__").rpartition(".")[2]
         update_wrapper(wrapper, self._fn)
-        if self._shown.may_skip:
-            setattr(wrapper, _MAY_SKIP, True)
         if self.guards:
             setattr(wrapper, _GUARDS, self.guards)
         if self._decorator == "leader_only":
             setattr(wrapper, _GUARD_ID, id(wrapper))
-        if self._replaces_signature:
-            wrapper.__signature__ = self._shown  # type: ignore[attr-defined]
-        if run is not None or hasattr(wrapper, "run"):
+        # Celery checks calls against an explicit signature, although another decorator may supply an argument.
+        is_explicit = bool(self._injected) or "__signature__" in vars(wrapper)
+        if self._injected:
+            hide_annotations(wrapper, self._fn, self._injected)
+        if self._injected or self._has_strings:
+            wrapper.__signature__ = ShownSignature(self._fn, self._injected)  # type: ignore[attr-defined]
+        if run is not None or hasattr(wrapper, "run") or not is_explicit:
             _accept_any_keywords(wrapper)
         if run is not None:
             # A run that failed only in `invoke` would use up an attempt of the real method, and delay its next one.
@@ -389,17 +382,6 @@ def _bind_job(job: Callable[..., Any], target: object) -> MethodType:
     else:
         bound = _bound_jobs.setdefault(key, bound)
     return MethodType(bound, target)
-
-
-def signature_of(fn: Callable[..., Any], *, follow_wrapped: bool = True) -> Signature:
-    """Return the signature of `fn` without evaluating annotations, whose names may only exist for type checkers."""
-    try:
-        if sys.version_info >= (3, 14):
-            return signature(fn, follow_wrapped=follow_wrapped, annotation_format=Format.STRING)
-        return signature(fn, follow_wrapped=follow_wrapped)
-    except ValueError:
-        # Some built-in functions have no signature.
-        return signature(lambda *arguments, **keywords: None)
 
 
 def ignoring_arguments(hook: Callable[..., Any]) -> Callable[..., object]:

@@ -18,8 +18,8 @@ from types import TracebackType
 from typing import Any, TypeVar
 from weakref import WeakMethod
 
-from coord._features.callables import signature_of
 from coord._features.calls.caller import Caller, CallerVar
+from coord._features.shown_signature import signature_of
 from coord._features.usage import misuse
 from coord._platform import logs
 from coord._platform.callbacks import check_ignored, discard, implementation, is_async, name_of

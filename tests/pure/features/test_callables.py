@@ -56,7 +56,7 @@ class CallableObject:
 )
 def test_calls_follow_the_shown_signature(fn: Any) -> None:
     call = decorator()(fn)
-    assert str(inspect.signature(call)).replace(": 'int'", "").replace(" = ", "=") == "(a, b=2)"
+    assert str(inspect.signature(call)) in ("(a, b=2)", "(a: int, b: int = 2) -> Any")
     assert call(1) == call(1, 2) == call(1, b=2) == call(b=2, a=1) == call(1, hold="ignored") == ("H", 1, 2)
 
 

@@ -1,17 +1,17 @@
 """`locked`, `leader_only` and `once` as FastAPI, Django, Flask and Celery apply them."""
 
 import asyncio
+import copy
+import functools
 import inspect
 import sys
 import warnings
 from dataclasses import dataclass
-from typing import Annotated, Optional
+from typing import Annotated, get_type_hints
 
 import pytest
 
 import coord.aio
-from coord._features.usage import misuse
-from coord._platform.warn_once import WarnOnce
 from coord.testing import in_memory
 from support.node_group import STEADY
 from support.waiting import until
@@ -35,22 +35,16 @@ class Plain:
     name: str
 
 
+class Refusal(pydantic.BaseModel):
+    reason: str
+
+
+class Summary(pytest.importorskip("typing_extensions").TypedDict):
+    name: str
+
+
 class Row:
     """Like an ORM class."""
-
-
-@dataclass
-class WithRow:
-    row: Row
-
-
-@dataclass
-class WithUndefined:
-    row: "Undefined"  # noqa: F821
-
-
-class WithoutSchema(pydantic.BaseModel, arbitrary_types_allowed=True):
-    row: Row
 
 
 @pytest.fixture
@@ -81,15 +75,10 @@ def returning(annotation, result=ROW):
 
 @pytest.mark.parametrize("is_async", [False, True])
 @pytest.mark.parametrize(
-    ("decorator", "parameter", "options", "may_skip"),
-    [
-        ("locked", "hold", {}, False),
-        ("locked", "hold", {"on_busy": "skip"}, True),
-        ("leader_only", "leadership", {}, True),
-        ("once", "key", {"key": "k"}, True),
-    ],
+    ("decorator", "parameter", "options"),
+    [("locked", "hold", {}), ("leader_only", "leadership", {}), ("once", "key", {"key": "k"})],
 )
-def test_an_endpoint_keeps_its_response_model(here, is_async, decorator, parameter, options, may_skip):
+def test_an_endpoint_keeps_its_response_model(here, is_async, decorator, parameter, options):
     def endpoint(**injected):
         return ROW
 
@@ -102,51 +91,99 @@ def test_an_endpoint_keeps_its_response_model(here, is_async, decorator, paramet
     body, schema = post(getattr(here if is_async else here.sync, decorator)("name", **options)(fn))
     assert body == PUBLIC
     assert "Customer" in str(schema)
-    assert ("null" in str(schema)) is may_skip
 
 
 @pytest.mark.parametrize(
-    "annotation",
-    [Plain, "Customer", "Plain | None", Optional["Customer"], Annotated[Customer, "x"], list["Customer"], list[Plain]],
-    ids=str,
-)
-def test_the_forms_of_a_response_model(here, annotation):
-    is_list = str(annotation).startswith("list")
-    body, _ = post(here.sync.locked("name", on_busy="skip")(returning(annotation, [ROW] if is_list else ROW)))
-    assert body == ([PUBLIC] if is_list else PUBLIC)
-
-
-@pytest.mark.parametrize(
-    "annotation",
+    ("annotation", "result", "expected"),
     [
-        *(dict | fastapi.responses.RedirectResponse, Customer | fastapi.Response, Row, list[Row], int, None, list),
-        *(WithRow, WithUndefined, WithoutSchema, "Undefined", list["Undefined"], "not a type!", "1 / 0"),  # noqa: F821
-    ],
-    ids=str,
-)
-def test_any_other_annotation_stays_hidden(here, annotation):
-    assert post(here.sync.locked("name")(returning(annotation))) == (ROW, {})
-
-
-@pytest.mark.parametrize(
-    ("annotation", "options", "is_warned"),
-    [
-        (WithUndefined, {}, True),
-        (WithUndefined, {"response_model": Customer}, False),
-        (WithUndefined, {"response_model": None}, False),
-        (Customer | Plain, {}, True),
-        (dict[str, Customer], {}, True),
-        (Customer | Plain, {"response_model": Customer}, False),
-        (Customer | fastapi.Response, {}, False),
-        (dict[str, int], {}, False),
-        (Customer, {}, False),
-        (Row, {}, False),
+        *((one, ROW, PUBLIC) for one in (Plain, "Customer", "Plain | None", Annotated[Customer, "x"], Summary)),
+        (Customer | Refusal, ROW, PUBLIC),
+        ("list['Customer']", [ROW], [PUBLIC]),
+        (dict[str, Customer], {"first": ROW}, {"first": PUBLIC}),
     ],
 )
-def test_a_model_that_cannot_filter_the_response_is_reported(here, caplog, monkeypatch, annotation, options, is_warned):
-    monkeypatch.setattr(misuse, "_warned", WarnOnce())
-    post(here.sync.locked("name")(returning(annotation)), **options)
-    assert ("keep the fields that the model omits" in caplog.text) is is_warned
+def test_the_forms_of_a_response_model(here, annotation, result, expected):
+    assert post(here.sync.locked("name")(returning(annotation, result)))[0] == expected
+
+
+def test_fastapi_rejects_an_annotation_that_it_cannot_use(here):
+    with pytest.raises(fastapi.exceptions.FastAPIError, match="response_model=None"):
+        post(here.sync.locked("name")(returning(Row)))
+
+
+@pytest.mark.parametrize("annotation", [None, "None"])
+def test_a_route_without_a_body(here, annotation):
+    fastapi.FastAPI().post("/", status_code=204)(here.sync.locked("name")(returning(annotation)))
+
+
+ENDPOINTS = """
+from typing import Annotated
+from fastapi import Depends, HTTPException
+
+def refuse():
+    raise HTTPException(403)
+
+def create():
+    {local}
+
+    @guard
+    {kind} admin({injected}_: Annotated[None, Depends(refuse)] = None):
+        return "ran"
+
+    @guard
+    {kind} quoted({injected}_: Annotated["Undefined", Depends(refuse)] = None):
+        return "ran"
+
+    @guard
+    {kind} echo({injected}body: Later) -> Later:
+        return dict(body, note="private")
+
+    return admin, quoted, echo
+
+endpoints = create()
+
+class Later(Customer):
+    pass
+"""
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("injected", ["", "hold: Undefined, ", "hold: Depends.undefined, "])
+@pytest.mark.parametrize("decorator", ["locked", "once"])
+@pytest.mark.parametrize("form", ["strings", "deferred"])
+def test_annotations_resolve_as_on_the_undecorated_function(here, form, decorator, injected, is_async):
+    if form == "deferred" and sys.version_info < (3, 14):
+        pytest.skip("platform: annotations are deferred from Python 3.14 on")
+    # Only a deferred annotation can refer to a local name.
+    local = "refuse = globals().pop('refuse')" if form == "deferred" else ""
+    source = ENDPOINTS.format(local=local, injected=injected, kind="async def" if is_async else "def")
+    options = {"key": "k"} if decorator == "once" else {}
+    guard = getattr(here if is_async else here.sync, decorator)("name", **options)
+    names = {"guard": guard, "Customer": Customer}
+    exec(("from __future__ import annotations" if form == "strings" else "") + source, names)
+    app = fastapi.FastAPI()
+    for endpoint in names["endpoints"]:
+        app.post(f"/{endpoint.__name__}")(endpoint)
+    with TestClient(app) as client:
+        assert [client.post(path).status_code for path in ("/admin", "/quoted")] == [403, 403]
+        assert client.post("/echo", json=PUBLIC).json() == PUBLIC
+    assert get_type_hints(names["endpoints"][-1]) == {"body": names["Later"], "return": names["Later"]}
+
+
+def test_a_celery_task_with_string_annotations_may_get_an_argument_from_another_decorator(here):
+    app = pytest.importorskip("celery").Celery("shop", set_as_current=False)
+
+    def with_database(fn):
+        return functools.wraps(fn)(lambda *arguments: fn("database", *arguments))
+
+    @app.task(shared=False)
+    @with_database
+    @here.sync.locked("name")
+    def charge(database: "Row", customer: "int"):
+        return database, customer
+
+    charge.__header__(7)  # the check of `delay`
+    assert charge.apply((7,)).get() == ("database", 7)
 
 
 def test_the_route_s_own_response_model_wins(here):
@@ -161,25 +198,20 @@ def test_an_endpoint_without_an_injected_parameter_keeps_its_annotation(here):
 
 
 @pytest.mark.parametrize("order", [1, -1])
-def test_a_call_that_either_of_two_decorators_skips_returns_null(here, order):
-    def endpoint(leadership) -> Customer:
+def test_two_decorators_remove_only_their_parameters(here, order):
+    def endpoint(leadership, customer: "int", key) -> "Customer":
         return ROW
 
-    for decorate in [here.sync.leader_only("name", otherwise="raise"), here.sync.once("job", key="k")][::order]:
+    for decorate in [here.sync.leader_only("name"), here.sync.once("job", key="k")][::order]:
         endpoint = decorate(endpoint)
-    assert inspect.signature(endpoint).return_annotation == Customer | None
+    shown = inspect.signature(endpoint)
+    assert (list(shown.parameters), shown.parameters["customer"].annotation) == (["customer"], int)
+    assert shown.return_annotation is Customer
+    assert copy.deepcopy(shown) == shown
 
 
-def test_a_skipped_job_returns_null(here):
-    assert post(here.sync.once("name", key="k")(returning(Customer)), times=2)[0] is None
-
-
-def test_a_function_may_be_decorated_before_fastapi_is_imported(here, monkeypatch):
-    with monkeypatch.context() as patch:
-        patch.delitem(sys.modules, "fastapi")
-        endpoint = here.sync.locked("name")(returning(Plain))
-        assert inspect.signature(endpoint).return_annotation is inspect.Signature.empty
-    assert post(endpoint)[0] == PUBLIC
+def test_a_skipped_call_returns_null_if_the_annotation_allows_that(here):
+    assert post(here.sync.once("name", key="k")(returning(Customer | None)), times=2)[0] is None
 
 
 def test_methods_as_endpoints_and_dependencies(here):

@@ -463,15 +463,12 @@ class Coordinator:
         Under `method_decorator`, a job's `run` raises TypeError and a schedule's runs fail, because neither can reach
         the method. Apply `once` directly to the method, and `schedule` to a function or a bound method.
 
-        FastAPI uses an endpoint's return annotation as its response model. If the endpoint takes `hold`, `leadership`
-        or `key`, FastAPI sees the annotation only if it is a Pydantic model or a dataclass, which may be in a list or
-        an optional. coord adds `| None` if a call can be skipped. Any other annotation is hidden, and so is a model
-        that is not defined yet. coord warns if it hides a model, such as one in a union. Pass `response_model=` to the
-        route to filter such a response. A route whose status code allows no body, such as 204, needs
-        `response_model=None` if its annotation is a model.
+        A framework sees all other annotations unchanged, so FastAPI uses the return annotation as the response model. A
+        skipped call returns None, which gives status 500 unless that annotation allows None.
 
         The other arguments are the same as for `lock`. A call raises LockLost if the lock was lost while it ran. Raises
-        TypeError for a coroutine or generator function, or if the function returns an awaitable or a generator.
+        TypeError for a coroutine or generator function, or if the function returns an awaitable or a generator. It also
+        raises TypeError above a route, task, schedule, hook or `contextmanager`, and for a name such as "c/{customer}".
         """
         return locks.locked(
             self._caller,
@@ -609,8 +606,8 @@ class Coordinator:
             happens again if the stored timetable has expired, but does not repeat a due time that is recorded as done.
         replace: replace this process's schedule with the same name, if there is one. A run in progress finishes.
 
-        In a cron expression, a step restarts with its field, so `*/90 * * * *` runs hourly and `0 */48 * * *` runs
-        daily. coord logs a warning for both. To run every 90 minutes, pass the interval 5400.
+        In a cron expression, a step restarts with its field, so a step that exceeds the field, as in `*/90 * * * *` or
+        `0 */48 * * *`, raises ConfigurationError. To run every 90 minutes, pass the interval 5400.
 
         If an expression restricts both the day of the month and the weekday, a day needs to match only one of them, so
         `0 9 1 * MON` runs on the first of each month and on every Monday. If either field starts with `*`, as in `*/2`,

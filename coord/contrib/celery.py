@@ -32,7 +32,6 @@ from coord._features.calls.caller import caller_of
 from coord._features.coordinator import Coordinator
 from coord._features.elections.election import Election, current_leadership
 from coord._features.elections.leadership import Leadership
-from coord._features.usage import misuse
 from coord.contrib._plugin import Handle, restartable, serve_in_background
 from coord.errors import CoordError, LeadershipLost, QuotaExceeded
 
@@ -67,8 +66,6 @@ def serve(app: Any, here: Handle | str) -> None:
 
     def on_ready(sender: Any, **details: object) -> None:
         if sender.app is app:
-            for task in app.tasks.values():
-                misuse.record_registered(getattr(task, "__wrapped__", task.run))
             started.append(restartable(_imported(here)))
             caller = caller_of(started[-1])
             caller.serving.suspend("")

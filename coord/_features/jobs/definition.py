@@ -71,6 +71,8 @@ class Schedule:
         """Validate the arguments. See `JobSettings` for the `options`."""
         self.name = check_name(name, "job", NAME_BYTES_MAX)
         self.timetable = Timetable(in_seconds(when, "when"), zone_name(tz))
+        if problem := self.timetable.oversized_step():
+            raise ConfigurationError(f"Schedule {self.name!r} would run more often than intended. {problem}")
         grace, jitter = in_seconds(grace, "grace"), in_seconds(jitter, "jitter")
         check_duration("grace", grace)
         options["zone"] = self.timetable.zone
@@ -82,8 +84,6 @@ class Schedule:
         options |= {"backoff": True} if retry is None else {"retry": retry}
         self.job = JobSettings(caller, self.name, key="unused", keep=rules.keep_seconds(self.timetable), **options)
         self.job.controls.timetable = self.timetable
-        if problem := self.timetable.oversized_step():
-            _log.warning("Schedule %r may run more often than intended. %s", self.name, problem)
 
     def new_plan(self) -> rules.SchedulePlan:
         return rules.SchedulePlan(self.timetable, self.grace, self._jitter, immediately=self._immediately)

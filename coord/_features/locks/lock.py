@@ -657,7 +657,7 @@ def locked(
 
     def decorate(*arguments: Any, **keywords: Any) -> Any:
         fn = guesses.decorated_function(name, arguments, keywords)
-        decorated = Decorated(fn, "locked", ("hold",), name, may_skip=on_busy == "skip")
+        decorated = Decorated(fn, "locked", ("hold",), name)
 
         def call(*arguments: Any, **keywords: Any) -> Any:
             lock = for_application(Lock(caller, fitted_name(decorated.prepare(arguments, keywords)), **options))

@@ -227,10 +227,11 @@ def test_a_withdrawn_timetable_affects_neither_the_summary_nor_a_missed_run(site
     assert seconds(site) == [14 * HOUR]
 
 
-@pytest.mark.parametrize(("when", "warns"), [("0 */48 * * *", True), ("1,*/90 * * * *", True), ("0 */24 * * *", False)])
-def test_a_step_beyond_its_field_is_logged(single, caplog, when, warns):
-    single.declare(when)
-    assert ("more often than intended" in logged(caplog)) == warns
+@pytest.mark.parametrize("when", ["0 */48 * * *", "1,*/90 * * * *"])
+def test_a_step_beyond_its_field_is_refused(single, when):
+    with pytest.raises(coord.ConfigurationError, match="more often than intended"):
+        single.declare(when)
+    single.declare("0 */24 * * *")
 
 
 @pytest.mark.parametrize("seed", slow_after(1, range(60)))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
 
 from coord._client.loop import Loop
@@ -17,6 +17,7 @@ from coord._features.usage import election_mistakes as mistakes
 from coord._platform import forks
 from coord._process import shutdown, stop_limits
 from coord._process.coordinators.lifecycle import Lifetimes
+from coord.errors import CoordError
 
 
 class BaseBackend(Lifetimes):
@@ -63,3 +64,9 @@ class BaseBackend(Lifetimes):
     def end_blocks(self, timeout: float) -> None:
         if self._caller.has_started:
             closing.end_blocks(self._caller, self._caller.running_loop().clock() + timeout)
+
+    def keep_held_locks(self, timeout: float) -> None:
+        if self._caller.has_started and (loop := self._caller.running_loop()).running:
+            with suppress(CoordError):  # the loop has ended meanwhile
+                if not loop.when(lambda: not loop.local.requests.held or None, loop.clock() + timeout):
+                    loop.stop_state.has_work_timed_out = True

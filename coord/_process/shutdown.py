@@ -1,7 +1,7 @@
 """Stops running nodes and clients at process exit, after their work has finished.
 
 Other processes then need not wait for their sessions to expire. Nothing runs if the process is killed or terminated by
-an unhandled signal. SIGTERM is handled only if the application opts in.
+an unhandled signal. SIGTERM is handled only if the application opts in, or while it is in `wait()` (see `sigterm`).
 
 An exit has two steps, which share one grace period:
 
@@ -60,6 +60,9 @@ class Stoppable(Protocol):
 
     def end_blocks(self, timeout: float) -> None:
         """Wait for the open blocks."""
+
+    def keep_held_locks(self, timeout: float) -> None:
+        """Make `stop` leave the session open if a lock is still held after `timeout` seconds."""
 
     def stop(self, timeout: float) -> None: ...
 
@@ -290,12 +293,23 @@ def _stop_after_children() -> None:
         _stop_all()
 
 
-def _stop_all(**signal_arguments: object) -> None:
+def stop_before_death() -> None:
+    """Stop all objects, although the application's threads continue until the process dies."""
+    # Those threads may work under a lock of the main thread, and the application has had no chance to end them.
+    threads = set(threading.enumerate()) - {threading.current_thread()}
+    _stop_all(keeps_locks=any(not thread.name.startswith("coord-") for thread in threads))
+
+
+def _stop_all(*, keeps_locks: bool = False, **signal_arguments: object) -> None:
     if not _running():
         return
     deadline = clock() + grace_seconds()
     started = _finish_all()
     _end_blocks_by(deadline)
+    if keeps_locks:
+        deadline = clock() + stop_limits.RELEASE_SECONDS
+        for obj in _running():
+            obj.keep_held_locks(max(0.0, deadline - clock()))
     now = clock()
     _stop_by(_started, now + stop_limits.for_closing_at_exit(has_elastic_member=bool(_leaving.all())))
     _stop_by(_leaving, now + stop_limits.for_closing(None, now - started, stop_limits.LEAVE_SECONDS))

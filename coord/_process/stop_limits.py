@@ -33,6 +33,8 @@ LAST_SECONDS = 2.0
 FINAL_SECONDS = 1.0
 #: The wait for code that may never end: on a daemon thread, or in a block that its task has abandoned.
 DAEMON_SECONDS = 2.0
+#: After SIGTERM in `wait()`, the wait for releases in flight. Any lock that remains is kept until the process dies.
+RELEASE_SECONDS = 1.0
 #: The wait for the deletion of the keys of withdrawn timetables.
 WITHDRAW_SECONDS = 2.0
 #: The wait for the requests of a member's clients. A client that has written no register gets the shorter time.

@@ -42,7 +42,7 @@ from coord._features.usage import guesses, misuse
 from coord._features.usage.arguments import timeout_seconds
 from coord._features.work import Wrapper, add_wrapper
 from coord._platform import forks
-from coord._process import server
+from coord._process import server, sigterm
 from coord.errors import ClosedError, ConfigurationError
 from coord.health import Health
 from coord.options import Options
@@ -208,8 +208,18 @@ class Coordinator:
 
         Without a timeout, a call that has to start the coordinator retries for as long as the group is unavailable,
         and logs each cause once. It still raises a `PermanentError`, such as a rejected password.
+
+        Without a timeout, a call on the main thread also handles SIGTERM until it returns, unless the program handles
+        or ignores that signal. It stops all coordinators as `stop` does, and then ends the process by the same signal,
+        even if other threads are running. No `finally` clause or exit handler runs, so pass `stop_on_sigterm=True` if
+        you need those. While other threads run, a lock that is still held passes on only after the process has ended.
+        A second SIGTERM ends the process immediately.
         """
-        return wait_for_stop(self._caller, closing.stop_waiter(self._caller), timeout)
+        wait = closing.stop_waiter(self._caller)
+        if timeout_seconds(timeout, self._caller.default_timeout) != math.inf:
+            return wait_for_stop(self._caller, wait, timeout)
+        with sigterm.stopping_first() as is_signalled:
+            return wait_for_stop(self._caller, wait, timeout, is_signalled)
 
     @overload
     def transaction(
@@ -873,11 +883,16 @@ def bounded_timeout(timeout: float | timedelta) -> float:
     return min(max(0.0, timeout), 1e6)
 
 
-def wait_for_stop(caller: Caller, wait: closing.StopWaiter, timeout: float | timedelta | None) -> bool:
-    """Implement `Coordinator.wait`."""
+def wait_for_stop(
+    caller: Caller,
+    wait: closing.StopWaiter,
+    timeout: float | timedelta | None,
+    is_signalled: Callable[[], bool] | None = None,
+) -> bool:
+    """Implement `Coordinator.wait`. An endless wait also returns once `is_signalled()` is true."""
     caller.serving.request()
     is_unlimited = timeout_seconds(timeout, caller.default_timeout) == float("inf")
-    if is_unlimited and not caller.lifecycle.outlast_outage():
+    if is_unlimited and not caller.lifecycle.outlast_outage(lambda: not (is_signalled and is_signalled())):
         return True
     started, timeout = caller.try_start(timeout)
     if not started:
@@ -886,7 +901,10 @@ def wait_for_stop(caller: Caller, wait: closing.StopWaiter, timeout: float | tim
     seconds = timeout_seconds(timeout, caller.default_timeout)
     if seconds and loop.has_threads:
         misuse.check_blocking_wait("wait()", caller.name, "Use `await here.wait()` with coord.aio.")
-    if not wait(loop, None if seconds == float("inf") else seconds):
+    if is_signalled and loop.has_threads:
+        while not (is_signalled() or wait(loop, sigterm.POLL_SECONDS)):
+            pass
+    elif not wait(loop, None if seconds == float("inf") else seconds):
         return False
     with suppress(ClosedError):
         loop.check()

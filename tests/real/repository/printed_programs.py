@@ -37,7 +37,7 @@ class Program:
     status: int = 0
 
 
-def script(code, status=143, **arguments):
+def script(code, status=-signal.SIGTERM, **arguments):
     return Program({"main.py": code}, status=status, **arguments)
 
 
@@ -62,13 +62,13 @@ ALERTS = ("sends the alerts",)
 BIND = " --bind unix:http"
 PROGRAMS = {
     "readme": script(README, prints=("goes to everyone",)),
-    "tutorial": script(WORKER, prints=("wrote invoice",)),
+    "tutorial": script(WORKER, prints=("wrote invoice",), status=143),
     "elections": script(
         LEADER.replace("here.wait()", f"{SECOND_LOOP}here.wait()"), writes=("poller", "refunds/poller")
     ),
     "nightly": script(NIGHTLY, writes=REPORT, job="reports/nightly"),
     "webhooks": script(WEBHOOKS, writes=("webhooks/sent",), job="webhooks"),
-    "daemon": script(daemon.PROGRAMS["plain"], prints=ALERTS),
+    "daemon": script(daemon.PROGRAMS["plain"], prints=ALERTS, status=143),
     "daemon-handler": script(daemon.PROGRAMS["handler"], prints=ALERTS, status=0),
     "daemon-asyncio": script(daemon.PROGRAMS["asyncio"], prints=ALERTS, status=0),
     "fastapi": Program(

@@ -63,7 +63,7 @@ def test_the_leader_loop_moves_after_a_transfer_a_stop_and_a_kill(here, start):
     second = until(polling_leader, "the successor polls")
     assert second is not first
     until(are_all_listed, "the old leader stays a candidate")
-    assert second.terminate() == 143
+    assert second.terminate() == -signal.SIGTERM
     workers.remove(second)
     third = until(polling_leader, "a worker polls after the stop")
     third.kill()
@@ -432,7 +432,7 @@ def test_the_next_worker_continues_from_the_last_success(here, start):
             before = here.config.get("webhooks/sent")
             worker = start(code)
             until(lambda: here.config.get("webhooks/sent") != before, "the worker runs the job")  # noqa: B023
-            assert worker.terminate() == 143
+            assert worker.terminate() == -signal.SIGTERM
         last = here.config["webhooks/sent"]
         sent = [next(events).value]
         while sent[-1] != last:
@@ -514,7 +514,7 @@ def test_the_job_commands_operate_the_nightly_report(here, start):
     command(page, "coord job resume")
     assert job_state("reports/nightly") != "paused"
     assert run(*shlex.split(inline(page, "coord job remove"))[1:]).returncode == 1
-    assert worker.terminate() == 143
+    assert worker.terminate() == -signal.SIGTERM
     command(page, "coord job remove")
     assert job_state("reports/nightly") is None
 

@@ -18,6 +18,7 @@ from inspect import BoundArguments, Parameter, Signature, isawaitable, unwrap
 from types import MethodType
 from typing import Any, NoReturn, Protocol
 
+from coord._features.running.skips import Skipper
 from coord._features.shown_signature import ShownSignature, has_strings, hide_annotations, signature_of
 from coord._features.usage import misuse
 from coord._platform.callbacks import check_callable, check_result, check_sync, implementation, is_async, name_of
@@ -34,6 +35,8 @@ _INSTANCES = ("self", "cls")
 #: The attribute of a wrapper that lists its `leader_only` decorators, outermost first. `functools.wraps`
 #: copies it to the wrappers of outer decorators.
 _GUARDS = "_coord_guards"
+#: The same for all of its decorators that can skip the function.
+_SKIPPERS = "_coord_skippers"
 #: The attribute that has the `id` of the outermost `leader_only` wrapper, so that its copies can be told apart.
 _GUARD_ID = "_coord_guard_id"
 #: Stands for the instance of a method if a framework only creates it during the call.
@@ -49,6 +52,12 @@ class Guard(Protocol):
         """Return whether a call would run the function. Campaigns, blocks and raises like that call.
 
         Without `may_campaign`, return True if the process has no candidate, and so leave the decision to the call.
+        """
+
+    def limit_campaign(self, *, is_in_background: bool, is_direct: bool) -> Callable[[bool], None] | None:
+        """Make a campaign for one run provisional, unless this process should remain a candidate. Never blocks.
+
+        Returns None, or the function that ends the limit. Its argument is whether to wait for the lock's release.
         """
 
     def leads(self) -> bool:
@@ -90,7 +99,8 @@ class Decorated:
         self.is_async = is_async(self._fn)
         self._is_dummy = _is_django_dummy(self._fn)
         #: The `leader_only` decorators of the function. `wrap` passes them on to outer decorators.
-        self.guards = _guards_of(self._fn)
+        self.guards: tuple[Guard, ...] = _listed(self._fn, _GUARDS)
+        self.skippers: tuple[Skipper, ...] = _listed(self._fn, _SKIPPERS)
         #: Whether no other decorator is above the outermost guard. Such a decorator may lead for only one call.
         self.has_direct_guard = _is_guard(self._fn)
         declared = signature_of(self._fn)
@@ -113,6 +123,11 @@ class Decorated:
             self._name_signature = signature_of(name)
         else:
             _warn_of_template(name, declared, decorator)
+
+    def add_skipper(self, reason: str) -> Skipper:
+        """Tell the jobs above this decorator that it may skip the function, and return its record of that."""
+        self.skippers = (Skipper(reason), *self.skippers)
+        return self.skippers[0]
 
     def takes(self, parameter: str) -> bool:
         """Return whether the function declares the injected `parameter`."""
@@ -219,6 +234,8 @@ class Decorated:
         update_wrapper(wrapper, self._fn)
         if self.guards:
             setattr(wrapper, _GUARDS, self.guards)
+        if self.skippers:
+            setattr(wrapper, _SKIPPERS, self.skippers)
         if self._decorator == "leader_only":
             setattr(wrapper, _GUARD_ID, id(wrapper))
         # Celery checks calls against an explicit signature, although another decorator may supply an argument.
@@ -270,8 +287,8 @@ class Decorated:
         return in_class and next(iter(self._shown.parameters), "") in _INSTANCES
 
 
-def _guards_of(fn: Callable[..., Any]) -> tuple[Guard, ...]:
-    found = (getattr(one, _GUARDS, None) for one in (fn, implementation(fn)))
+def _listed(fn: Callable[..., Any], attribute: str) -> tuple[Any, ...]:
+    found = (getattr(one, attribute, None) for one in (fn, implementation(fn)))
     return next((guards for guards in found if isinstance(guards, tuple)), ())  # a mock has every attribute
 
 

@@ -658,11 +658,14 @@ def locked(
     def decorate(*arguments: Any, **keywords: Any) -> Any:
         fn = guesses.decorated_function(name, arguments, keywords)
         decorated = Decorated(fn, "locked", ("hold",), name)
+        skipper = decorated.add_skipper("the lock of its `locked` decorator was busy") if on_busy == "skip" else None
 
         def call(*arguments: Any, **keywords: Any) -> Any:
             lock = for_application(Lock(caller, fitted_name(decorated.prepare(arguments, keywords)), **options))
             try:
                 hold = lock.acquire(blocking=on_busy == "wait" or timeout != -1, timeout=timeout)
+                if skipper is not None:
+                    skipper.record(has_passed=hold is not None)
                 if hold is None:
                     if on_busy == "skip":
                         record_skip(caller.loop)

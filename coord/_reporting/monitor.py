@@ -37,6 +37,8 @@ _WORK_SECONDS_MAX = 60.0
 #: A start causes these kinds until the workers are up, so they do not count during the first `_WORK_SECONDS`. The other
 #: kinds count immediately, because a job that keeps killing this process may never let it get that old.
 _CAUSED_BY_START = "delayed", "unserved", "no candidate", "overdue"
+#: The metric omits these kinds. Alert rules from 0.10.0 would fire for the notice, as for any kind that they lack.
+_UNCOUNTED = "stale", "mixed candidates"
 
 
 class ProblemLog:
@@ -140,7 +142,7 @@ class ProblemMonitor:
 
     def _count(self) -> None:
         counts = Counter(problem.kind for problem in self._problems)
-        self._loop.engine.counters.problems = {kind: counts[kind] for kind in KINDS if kind != "stale"}
+        self._loop.engine.counters.problems = {kind: counts[kind] for kind in KINDS if kind not in _UNCOUNTED}
 
     def _check_work(self, now: float) -> None:
         # Elapsed time would include the waits for a CPU or the GIL, and so delay the checks on a busy machine.

@@ -36,6 +36,7 @@ KINDS = (
     "no candidate",
     "overdue",
     "lock wait",
+    "mixed candidates",
     "failed keys",
     "paused",
 )

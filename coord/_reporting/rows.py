@@ -62,6 +62,8 @@ class CycleRow(TypedDict):
 class _OptionalLockFields(TypedDict, total=False):
     timeouts: TimeoutsRow
     cycle: CycleRow
+    #: The first few names of an election's `on_leader` functions, in the order of its queue, if they differ.
+    functions: list[str]
 
 
 class LockRow(_OptionalLockFields):

@@ -18,6 +18,7 @@ from coord._records.command_holder import command_fields
 from coord._records.job_pause import active_pauses
 from coord._records.job_record import RUNNING
 from coord._records.job_summary import JobSummary
+from coord._records.leader_function import function_in
 from coord._records.names import ELECTION, NameKind, election_of_lock, is_shard_lock, parse_lock
 from coord._records.shard_summary import ShardSummary
 from coord._reporting.facts import Facts, report_fields
@@ -168,7 +169,15 @@ def _lock(lock: LockView, now: int, cycle: CycleRow | None = None) -> LockRow:
         row["timeouts"] = _timeouts(lock.timeouts, now)
     if cycle:
         row["cycle"] = cycle
+    if lock.name.startswith(ELECTION) and len(functions := _functions(lock)) > 1:
+        row["functions"] = functions[:REQUESTS_MAX]
     return row
+
+
+def _functions(election: LockView) -> list[str]:
+    # The whole queue is searched, because the workers of one service can fill the part that is listed.
+    values = [one.value for one in election.holders] + [one.value for one in election.queue]
+    return list(filter(None, map(function_in, dict.fromkeys(values))))
 
 
 def _holder(lock: LockView, hold: HoldRecord, now: int) -> HolderRow:

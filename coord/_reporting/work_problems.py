@@ -42,6 +42,7 @@ def work_problems(facts: Facts) -> list[Problem]:
     # A schedule that has never been served is not stored in the group.
     found += _of_other_subjects(map(_of_unserved, facts.unserved), found)
     found += filter(None, map(_of_lock, facts.locks.listed if facts.locks else ()))
+    found += filter(None, map(_of_candidates, facts.elections.listed if facts.elections else ()))
     found += [_of_failure(failure) for failure in facts.failures or () if failure["failing"]]
     # The candidates of a failing election leave it during their retry delay.
     return found + _of_other_subjects(_of_vacancies(facts.vacancies or ()), found)
@@ -67,6 +68,15 @@ def _of_vacancies(vacancies: Iterable[VacancyRow]) -> Iterator[Problem]:
         if election["vacant"] >= VACANT_SECONDS:
             text = "It has lost all its candidates, so no process does its work."
             yield Problem("no candidate", _labelled("election", election["name"]), text, remedy)
+
+
+def _of_candidates(election: LockRow) -> Problem | None:
+    if not (functions := election.get("functions")):
+        return None
+    names = _listed([repr(name) for name in functions], len(functions))
+    text = f"Its candidates have different on_leader functions: {names}. Only the leader's function runs."
+    remedy = "If each must run, give each its own election. After a rename, this notice ends with the deployment."
+    return Problem("mixed candidates", _labelled("election", election["name"]), text, remedy, NOTICE)
 
 
 def _of_lock(lock: LockRow) -> Problem | None:

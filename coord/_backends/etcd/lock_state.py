@@ -49,6 +49,8 @@ class LockClaim(NamedTuple):
     epoch: int = 0
     #: The token of the shared holds that this request joined, or 0.
     joined: int = 0
+    #: The name of an `on_leader` function, or "". It is stored only if set, and releases up to 0.10.0 ignore it.
+    function: str = ""
 
     @property
     def id(self) -> tuple[int, int]:
@@ -78,7 +80,10 @@ class LockClaim(NamedTuple):
         Values without a rank start with "owner" and sort first. This includes values written by older releases, which
         ignore the rank when reading.
         """
-        return to_json({"rank": self.rank, **self._asdict()} if self.rank else self._asdict())
+        fields = self._asdict()
+        if not self.function:
+            del fields["function"]
+        return to_json({"rank": self.rank, **fields} if self.rank else fields)
 
 
 class ClaimKey(NamedTuple):
@@ -188,7 +193,7 @@ def _free_slot(claim: LockClaim, taken: list[LockClaim]) -> int:
 
 def _claim(pair: Pair) -> LockClaim:
     with suppress(ValueError, TypeError, KeyError, RecursionError):
-        fields = json.loads(pair.value)
+        fields = {"function": "", **json.loads(pair.value)}
         claim = LockClaim(*(fields[name] for name in LockClaim._fields))
         if list(map(type, claim)) == list(map(type, LockClaim())) and 0 < claim.permits <= PERMITS_MAX:
             return claim

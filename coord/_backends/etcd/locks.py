@@ -27,6 +27,7 @@ from coord._consensus.machine.commands import Command
 from coord._consensus.machine.replies import Reply
 from coord._consensus.wire.owner_names import shown
 from coord._platform.clock import clock
+from coord._records.leader_function import function_in
 from coord._records.names import is_shard_lock, parse_lock, shard_locks_prefix
 from coord.errors import IdentityError, QuotaExceeded, Unavailable
 
@@ -64,7 +65,8 @@ class SessionLocks:
         _, id, request, _, name, shared, permits, priority, wait, delay, reclaim, value, *hold_ttl = command
         session, ttl = self._session, hold_ttl[0] / NANOSECONDS if hold_ttl else math.inf
         seconds = -(-delay // NANOSECONDS)
-        claim = LockClaim(session.owner, id, request, shared, permits, priority, seconds, _text(value), time.time_ns())
+        claim = LockClaim(session.owner, id, request, shared, permits, priority, seconds, since=time.time_ns())
+        claim = _with_value(claim, value)
         # Most locks are free. Assuming so saves a read.
         state = LockState(session.layout.lock(name), 0, ())
         retries, races = session.gateway.retries(f"acquire {name!r}"), 0
@@ -138,9 +140,7 @@ class SessionLocks:
 
     def set_value(self, command: Command) -> Reply:
         def write(state: LockState, hold: ClaimKey) -> Reply | None:
-            put = kv.put(
-                hold.pair.key, hold.claim._replace(value=_text(command[fields.LOCK_VALUE])).encode(), hold.pair.lease
-            )
+            put = kv.put(hold.pair.key, _with_value(hold.claim, command[fields.LOCK_VALUE]).encode(), hold.pair.lease)
             revision = self._session.commit([still_exists(hold)], [put])
             return (replies.OK, revision, 1) if revision else None
 
@@ -316,5 +316,6 @@ def still_exists(found: ClaimKey) -> Json:
     return kv.compare(kv.one(found.pair.key), "CREATE", found.pair.created)
 
 
-def _text(value: bytes) -> str:
-    return to_etcd(value).decode() if value else ""
+def _with_value(claim: LockClaim, value: bytes) -> LockClaim:
+    function = function_in(value)
+    return claim._replace(value=to_etcd(value).decode() if value and not function else "", function=function)

@@ -44,6 +44,7 @@ from coord._features.calls.caller import Caller
 from coord._features.calls.remote_view import is_valid_key_text
 from coord._features.running import lost_terms
 from coord._platform.threads import copy_error
+from coord._records.leader_function import function_value
 from coord._reporting.sessions import served_work
 from coord._reporting.state_report import LockView
 from coord.errors import CoordError, IdentityError, Unavailable
@@ -409,6 +410,8 @@ def _changes(layout: Layout, pairs: list[kv.Pair]) -> list[KeyChange]:
 
 
 def _published(claim: LockClaim) -> bytes:
+    if claim.function:
+        return function_value(claim.function)
     return from_etcd(claim.value.encode(errors="replace")) if claim.value else b""
 
 

@@ -246,6 +246,13 @@ def failed_hook(site, monkeypatch):
     return Caused(web, "election 'leader'")
 
 
+def two_services(site, monkeypatch):
+    web = site.join("web")
+    web.on_leader(id)
+    site.join("worker").on_leader(repr)
+    return Caused(web, "election 'leader'")
+
+
 def failed_shard(site, monkeypatch):
     web = site.join("web")
     web.shards("mail", count=1).on_assigned(lambda shard: fail())

@@ -66,6 +66,7 @@ ROWS = (
     Row("overdue", causes.hung_item, slow_on=(EMBEDDED, POSTGRESQL)),
     Row("lock wait", causes.waiting_caller),
     Row("lock wait", causes.timed_out_callers, unchecked=ON_ETCD),
+    Row("mixed candidates", causes.two_services),
     Row("failed keys", causes.failed_key),
     Row("paused", causes.paused_job),
 )

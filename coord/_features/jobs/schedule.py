@@ -11,6 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from coord._features.callables import Decorated
+from coord._features.calls.caller import Caller, CallerVar
 from coord._features.jobs.controls import SCHEDULE_NAMES
 from coord._features.jobs.definition import DECLARED, Schedule
 from coord._features.jobs.invocation import JOB_NAMES
@@ -18,13 +19,13 @@ from coord._features.jobs.once import JobDecorator, execute
 from coord._features.jobs.records import JobRun, check_flag
 from coord._features.jobs.sets.definition import SETS, SetDefinition
 from coord._features.jobs.timer import TIMER, refresh
+from coord._features.sources import source_of
 from coord._features.usage.arguments import NAME_BYTES_MAX, check_name
 from coord._platform.logs import Log
 from coord.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from coord._client.loop import Loop
-    from coord._features.calls.caller import Caller
 
 _log = Log("coord.jobs")
 
@@ -32,6 +33,8 @@ _log = Log("coord.jobs")
 #: The parameters that a scheduled function may ask for.
 INJECTED = "due", "hold"
 _ACTIVITY = "schedules"
+#: By name, the source file of the function of each schedule and set.
+_FILES: CallerVar[dict[str, str]] = CallerVar(dict, per_lifetime=False)
 
 
 def schedule(
@@ -62,7 +65,7 @@ def schedule(
     return decorate
 
 
-def declare(declared: Schedule, function: Decorated, job: object, replace: bool) -> None:
+def declare(declared: Schedule, function: Decorated, job: Any, replace: bool) -> None:
     """Register `function` with the timer. It stays scheduled after each restart and in forked children.
 
     `job` is the decorator's result, which has inherited the attributes of the function.
@@ -86,6 +89,9 @@ def declare(declared: Schedule, function: Decorated, job: object, replace: bool)
             f"when={other.timetable.when!r} and tz={other.timetable.tz!r}. Give each schedule its own name, or pass "
             "replace=True."
         )
+    file = source_of(job).file
+    if other is not None:
+        _check_same_file(declared.caller, declared.name, function, file)
     if inner := vars(job).get("_schedule_name"):
         # The inner job would find its own due time done, and the outer one would record a success without any work.
         raise TypeError(
@@ -93,6 +99,7 @@ def declare(declared: Schedule, function: Decorated, job: object, replace: bool)
             "second schedule, pass the undecorated function to `schedule` under another name."
         )
     vars(job)["_schedule_name"] = declared.name
+    _FILES.get(declared.caller)[declared.name] = file
     declared.function, schedules[declared.name] = function, declared
     if other is not None:
         _log.warning(
@@ -101,8 +108,8 @@ def declare(declared: Schedule, function: Decorated, job: object, replace: bool)
     _notify_timer(declared.caller, declared.name)
 
 
-def declare_set(declared: SetDefinition, function: Decorated) -> None:
-    """Like `declare`, for a set."""
+def declare_set(declared: SetDefinition, function: Decorated, file: str) -> None:
+    """Like `declare`, for a set. `file` is the source file of the function."""
     try:
         function.prepare(("item",), {})
     except TypeError as error:
@@ -117,9 +124,20 @@ def declare_set(declared: SetDefinition, function: Decorated) -> None:
             f"{declared.name!r} is declared twice. Give each schedule and set its own name. To replace the function "
             "of a set, pass replace=True."
         )
+    if other is not None:
+        _check_same_file(declared.caller, declared.name, function, file)
+    _FILES.get(declared.caller)[declared.name] = file
     declared.function = function
     sets[declared.name] = declared
     _notify_timer(declared.caller, declared.name)
+
+
+def _check_same_file(caller: Caller, name: str, function: Decorated, file: str) -> None:
+    if (older := _FILES.get(caller).get(name, file)) != file:
+        raise ConfigurationError(
+            f"{name!r} is declared twice. It already runs {function.label} from {older}, which the function from "
+            f"{file} would replace. Give each schedule and set its own name, or pass replace=True."
+        )
 
 
 def unschedule(caller: Caller, name: str) -> bool:
@@ -128,6 +146,7 @@ def unschedule(caller: Caller, name: str) -> bool:
     if DECLARED.get(caller).pop(name, None) is None and SETS.get(caller).pop(name, None) is None:
         return False
     JOB_NAMES.get(caller).pop(name, None)
+    _FILES.get(caller).pop(name, None)
     if caller.loop is not None:
         _notify_timer(caller, name)
     elif not DECLARED.get(caller) and not SETS.get(caller):

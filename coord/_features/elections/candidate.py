@@ -9,7 +9,7 @@ import logging
 import math
 import os
 from collections.abc import Callable, Generator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum, auto
 from functools import partial
 
@@ -34,14 +34,16 @@ from coord._features.running.recording import record_loss
 from coord._features.usage import election_mistakes as mistakes
 from coord._features.usage import misuse
 from coord._features.usage.reserved_names import warn_if_reserved
+from coord._features.work import AsyncHook
 from coord._platform import forks
 from coord._platform.logs import Log
 from coord._platform.statements import contextmanager_with_backstop
 from coord._platform.threads import BRIEF_WAIT_SECONDS
 from coord._platform.warn_once import WarnOnce
+from coord._records.leader_function import function_value
 from coord._records.names import election_lock
 from coord._records.work import Work
-from coord.errors import AlreadyHeld, ClosedError
+from coord.errors import AlreadyHeld, ClosedError, ConfigurationError
 
 _log = Log("coord.locks")
 
@@ -104,6 +106,7 @@ class Candidate(Owner):
         self.stuck = StuckWork(caller, Work("election", name), settings.stop_timeout, settings.on_stuck)
         self.campaign = Campaign(self, name, self.stuck, Wording(logging.INFO))
         self.hooks = Hooks(caller, name, self.campaign, on_failure, self._warn_if_loop_ended)
+        self._elected: redeclared.Declaration | None = None
         self._call: _Call | None = None
         self._stop_answering: Callable[[], None] = lambda: None
         self._has_volunteered = False
@@ -130,26 +133,63 @@ class Candidate(Owner):
         return self._is_closed or self._is_closed_by_stop
 
     def add_hook(self, kind: HookKind, function: Hook) -> None:
+        """Add a hook. Raises ConfigurationError for a second `on_elected` hook, unless it redeclares the first."""
         campaign = self.campaign
         misuse.record_registered(function)
-        hook = ignoring_arguments(function)
-        self.hooks.of_kind[kind].append(hook)
-        redeclared.declare(self._caller, self.name, kind, function, partial(self._remove_hook, kind, hook))
+        declaration = redeclared.Declaration(function)
+        if isinstance(function, AsyncHook):
+            hook: Hook = AsyncHook(ignoring_arguments(function.function), function.wait)
+        else:
+            hook = ignoring_arguments(function)
+        if kind != "on_elected":
+            self.hooks.of_kind[kind].append(hook)
+        elif not self._set_elected(declaration, hook):
+            return
+        remove = partial(self._remove_hook, kind, hook, declaration)
+        redeclared.declare(self._caller, self.name, kind, declaration, remove)
         if (unused := self._unused_hooks) is not None:
             unused.append(mistakes.add_unused_hook(self._caller, self.name, kind))
         if kind == "on_elected" and (loop := campaign.loop) and campaign.is_wanted and os.getpid() == self._caller.pid:
-            loop.post(partial(campaign.run_locked, self._on_hook_added))
+            loop.post(partial(campaign.run_locked, campaign.reconsider))  # the hook makes the campaign background work
 
-    def _remove_hook(self, kind: HookKind, hook: Hook) -> None:
+    def _set_elected(self, declaration: redeclared.Declaration, hook: Hook) -> bool:
+        """Set or replace the `on_elected` hook. Return False if it already is that function."""
         with self.campaign.condition:
+            older = self._elected
+            if older is not None and not declaration.replaces(older, self._caller):
+                if declaration.function == older.function:
+                    return False
+                raise self._second_hook_error(older.source.name, declaration.source.name)
+            self._elected = declaration
+            self.hooks.of_kind["on_elected"] = [hook]
+            if self.origin is Origin.ON_LEADER:
+                self._settings = replace(self._settings, value=function_value(declaration.source.name))
+            if older is not None and (term := self.campaign.term) is not None and term.state is State.LEADING:
+                self.campaign.request_new_term(term)  # the older hook may be running
+        return True
+
+    def _second_hook_error(self, first: str, second: str) -> ConfigurationError:
+        method = "on_leader" if self.origin is Origin.ON_LEADER else "on_elected"
+        return ConfigurationError(
+            f"Cannot add {second} as a second {method} function. This candidate for election {self.name!r} already has "
+            f"{first}, and a loop in one function would keep the other from starting. Call both from one function, or "
+            "give an independent loop its own election, with election(name).on_elected and volunteer()."
+        )
+
+    def _remove_hook(self, kind: HookKind, hook: Hook, declaration: redeclared.Declaration) -> None:
+        with self.campaign.condition:
+            if kind == "on_elected":
+                if self._elected is not declaration:
+                    return  # it has been replaced
+                self._elected = None
             self.hooks.of_kind[kind].remove(hook)
-            if kind != "on_elected" and any(self.hooks.of_kind.values()):
-                return
-            if not self.hooks.of_kind[kind]:
+            if kind == "on_elected" or not any(self.hooks.of_kind.values()):
                 self._survives_restart = False  # the candidate would lead without doing any work
                 self._resign_without_waiting(Cause.RESIGNATION)
-            elif (term := self.campaign.term) is not None and term.state is State.LEADING:
-                self.campaign.request_new_term(term)  # the hook may be running
+
+    def represented(self) -> list[Candidate]:
+        """Return the candidates for which `is_leader` answers. One that has never campaigned stands for its process."""
+        return [self] if self._unused_hooks is None else self._others()
 
     def check_use(self, use: str) -> None:
         """Warn if the application seems to mistake this candidate for another one."""
@@ -279,7 +319,7 @@ class Candidate(Owner):
             return
         if is_new:
             self.hooks.forget_threads()
-        # If the first hook crashes the process, the metrics must already know that this election needs a leader.
+        # If the hook crashes the process, the metrics must already know that this election needs a leader.
         loop.engine.counters.changed(urgent=True)
         loop.post(partial(self._caller.serving.add, self, loop))
         loop.post(self.serving_changed if self.stand_in is None else self.stand_in.reconsider)
@@ -388,12 +428,8 @@ class Candidate(Owner):
         mistakes.check_revoked_hooks(self._caller, self.name)
 
     def awaits_calls(self, term: Term) -> bool:
-        if term.is_at_stop or (self.campaign.is_wanted and term.cause in (Cause.TRANSFER, Cause.PAUSE)):
-            return True
-        # After a failure or the end of `run` or `lead`, the lock is kept for the calls only if `leader_only` has its
-        # own candidate. That candidate would have kept the lock for them, had it not yielded to this one.
-        is_explicit = self._has_volunteered and not self.campaign.is_wanted
-        return not is_explicit and any(each.stand_in is not None for each in self._others())
+        # Only the application's own `resign` or `close` passes the lock on while calls are running.
+        return term.is_at_stop or self.campaign.is_wanted or not self._has_volunteered
 
     def on_activity_changed(self) -> None:
         for other in self._others() if self.stand_in is None else ():
@@ -424,12 +460,6 @@ class Candidate(Owner):
         self._caller.serving.discard(self)
         self.hooks.close_threads()
 
-    def _on_hook_added(self) -> None:
-        self.campaign.reconsider()  # the first hook makes the campaign background work
-        # The first `on_leader` function may have won the election before its module has declared the second.
-        if self.origin is Origin.ON_LEADER and (term := self.campaign.term) and term.state is State.LEADING:
-            self.hooks.run_elected(term)
-
     def _why_not_transferable(self, term: Term) -> str:
         if term.state is not State.LEADING or not self.campaign.is_wanted:
             return IS_STOPPING
@@ -441,7 +471,7 @@ class Candidate(Owner):
             self.campaign.step_down(term, Cause.TRANSFER, successor)
 
     def _warn_if_loop_ended(self, term: Term) -> None:
-        """Warn if the hooks have returned early, although the options only make sense for a hook that keeps running."""
+        """Warn if the hook has returned early, although the options only make sense for a hook that keeps running."""
         expects_loop = self._settings.on_stuck == "abort" and self._has_volunteered and self._is_served
         if expects_loop and not self.hooks.of_kind["on_revoked"] and self._return_warning.is_first():
             _log.warning(

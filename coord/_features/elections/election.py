@@ -57,11 +57,11 @@ _PRIORITY_MAX = 1000
 class Election:
     """A thread-safe candidate for one election. Two candidates exclude each other, even within one process.
 
-    Hooks run sequentially on a dedicated thread. The `on_elected` hooks run when a leadership term starts and the
-    `on_revoked` hooks after it ends, each at most once per term. Both methods can be used as decorators. A hook may run
-    for the whole term, as long as it returns soon after `leadership.stopping` is set. No `on_elected` hook starts after
-    that. A candidate with such hooks campaigns only in a process that serves, or during `run` and `lead`. A hook
-    without parameters is called without arguments.
+    Hooks run sequentially on a dedicated thread. A candidate's one `on_elected` hook runs when a leadership term starts
+    and its `on_revoked` hooks after it ends, each at most once per term. Both methods can be used as decorators. The
+    `on_elected` hook may run for the whole term, as long as it returns soon after `leadership.stopping` is set. It does
+    not start after that. A candidate with such a hook campaigns only in a process that serves, or during `run` and
+    `lead`. A hook without parameters is called without arguments.
 
     If an `on_elected` hook raises an exception, the term ends. Another candidate can then take over, and this candidate
     campaigns again after `session_ttl`. Coroutine and generator functions are rejected with TypeError, and a hook that
@@ -110,14 +110,18 @@ class Election:
     # Hooks.
 
     def on_elected(self, fn: LeaderHook) -> LeaderHook:
-        """Call `fn(leadership)` at the start of each future term. Returns `fn`."""
+        """Call `fn(leadership)` at the start of each future term. Returns `fn`.
+
+        Raises ConfigurationError if the candidate already has another such function. Call both from one function, or
+        give an independent loop its own election. In a test, in a notebook or after a reload of its module, a function
+        with the same name and source file replaces the older one instead, and the current term ends.
+        """
         check_sync(fn, "on_elected")
         self._candidate.add_hook("on_elected", fn)
         return fn
 
     def on_revoked(self, fn: EndHook) -> EndHook:
-        """Call `fn(leadership, reason)` at the end of each term, once its `on_elected` hooks have returned. Returns
-        `fn`.
+        """Call `fn(leadership, reason)` at the end of each term, once its `on_elected` hook has returned. Returns `fn`.
 
         `reason` is "resigned" (also for a transfer), "closed", "failed" (a hook raised an exception), "suspended" (the
         lease expired), or one of the reasons of `Hold.on_lost`.
@@ -241,10 +245,11 @@ class Election:
     def is_leader(self) -> bool:
         """Whether this candidate is the leader now, checked against the lease and the local clock. Never blocks.
 
-        False after `resign`, in a forked child, and while the coordinator is not running.
+        A handle that has never campaigned answers for its process, so `election("leader").is_leader` is true wherever
+        the `on_leader` function leads. False after this candidate has resigned, in a forked child, and while the
+        coordinator is not running.
         """
-        self._candidate.check_use("is_leader")
-        if seen_leadership([self._candidate]) is not None:
+        if seen_leadership(self._candidate.represented()) is not None:
             return True
         record_leader_check(self._caller, self.name)
         return False

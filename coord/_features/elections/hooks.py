@@ -19,7 +19,7 @@ from coord._features.locks.leader_watches import warn_if_early
 from coord._features.running.enclosing import working_under
 from coord._features.work import AsyncHook, NotStarted, WorkCall
 from coord._features.work_failures import record_failure
-from coord._platform.callbacks import is_async, name_of
+from coord._platform.callbacks import is_async
 from coord._platform.logs import Log
 from coord._platform.threads import Dispatcher
 from coord._records.names import election_lock
@@ -29,9 +29,6 @@ _log = Log("coord.locks")
 
 Hook = Callable[..., object]
 HookKind = Literal["on_elected", "on_revoked", "on_jeopardy"]
-
-#: Seconds for which a hook may keep the later hooks waiting before this is logged.
-_BLOCKING_SECONDS = 5.0
 
 
 @dataclass
@@ -72,12 +69,10 @@ class HookCall:
 
 @dataclass
 class _Progress:
-    """How far one term has come with the `on_elected` hooks."""
+    """Whether one term has called the `on_elected` hook."""
 
     term: Term
-    called: int = 0
-    running: Hook | None = None
-    #: The term ended before its first hook was called, so the `on_revoked` hooks have nothing to undo.
+    #: The term ended before that hook was called, so the `on_revoked` hooks have nothing to undo.
     is_skipped: bool = False
 
 
@@ -95,7 +90,7 @@ class Hooks:
         """Create an empty set of hooks.
 
         on_failure: counts a hook that has failed.
-        on_returned: is called when all `on_elected` hooks have returned, and the term continues.
+        on_returned: is called when the `on_elected` hook has returned, and the term continues.
         """
         self._caller = caller
         self._name = name
@@ -103,17 +98,15 @@ class Hooks:
         self._campaign = campaign
         self._on_failure = on_failure
         self._on_returned = on_returned
+        #: There is at most one `on_elected` hook.
         self.of_kind: dict[HookKind, list[Hook]] = {"on_elected": [], "on_revoked": [], "on_jeopardy": []}
         self._progress: _Progress | None = None
         self._threads: dict[str, Dispatcher] = {}
 
     def run_elected(self, term: Term) -> None:
-        """Call the `on_elected` hooks that this term has not called yet."""
-        if self._progress is None or self._progress.term is not term:
-            self._progress = _Progress(term)
-        if self.of_kind["on_elected"]:
-            self._watch(self._progress)
-            self._submit(term, "", partial(self._call_elected, self._progress))
+        self._progress = _Progress(term)
+        for hook in self.of_kind["on_elected"]:
+            self._submit(term, "", partial(self._call_elected, self._progress, hook))
 
     def run_revoked(self, term: Term) -> None:
         progress = self._progress
@@ -138,58 +131,27 @@ class Hooks:
             self._threads[thread] = term.loop.executor(f"election {self._name}{thread}")
         self._threads[thread].run(partial(self._campaign.new_task(term), call))
 
-    def _watch(self, progress: _Progress) -> None:
-        """Warn if the running hook keeps later hooks from starting."""
-        hooks = self.of_kind["on_elected"]
-        term = progress.term
-        called = progress.called
-
-        def check() -> None:
-            if (hook := progress.running) is not None and progress.called == called and term.state is State.LEADING:
-                _log.warning(
-                    "%s: the hook %s of election %r has been running for over %g s, so these hooks have not started: "
-                    "%s. Hooks run one after another. To run several loops, give each loop its own election.",
-                    term.loop.name,
-                    name_of(hook),
-                    self._name,
-                    _BLOCKING_SECONDS,
-                    ", ".join(map(name_of, hooks[called:])),
-                )
-
-        if progress.running is not None and called < len(hooks):
-            term.loop.later(_BLOCKING_SECONDS, check)
-
     # -- on the hooks' threads
 
-    def _call_elected(self, progress: _Progress) -> None:
-        hooks = self.of_kind["on_elected"]
+    def _call_elected(self, progress: _Progress, hook: Hook) -> None:
         term = progress.term
         leadership = term.leadership
         started = term.loop.clock()
-        while progress.called < len(hooks) and not term.has_failed:
+        while True:
             with self._campaign.condition:
                 if not leadership.stopping.is_set() and not leadership.held():
                     # The loop has not noticed that the lease ran out. It may recover, so request a new term.
                     self._campaign.request_new_term(term)
                 if term.state is not State.LEADING or leadership.stopping.is_set():
-                    progress.is_skipped = not progress.called
+                    progress.is_skipped = True
                     return
-                hook = hooks[progress.called]
-                progress.running = hook
-                progress.called += 1
-            self._watch(progress)
-            try:
-                with working_under(state_of(leadership)):
-                    error = self._call(term, "on_elected", hook, partial(may_work, leadership))
-            except NotStarted:
-                progress.called -= 1
-                continue
-            finally:
-                progress.running = None
-            if error is not None:
-                self._campaign.request_new_term(term, has_failed=True)
-                self._record(term, error, ran=term.loop.clock() - started, retry=term.loop.engine.options.session_ttl)
-        if may_work(leadership):
+            with suppress(NotStarted), working_under(state_of(leadership)):
+                error = self._call(term, "on_elected", hook, partial(may_work, leadership))
+                break
+        if error is not None:
+            self._campaign.request_new_term(term, has_failed=True)
+            self._record(term, error, ran=term.loop.clock() - started, retry=term.loop.engine.options.session_ttl)
+        elif may_work(leadership):
             self._on_returned(term)
 
     def _call_revoked(self, progress: _Progress) -> None:

@@ -1,7 +1,9 @@
-"""Keeps a test from running the hooks that an application factory declared in an earlier test.
+"""Decides when a hook replaces an earlier one, which happens only in tests, reloads and notebooks.
 
-Inside `coord.testing.in_memory`, declaring a function as a hook again replaces its hooks from finished blocks. Hooks
-are not simply dropped at the end of a block, because a module that a test has imported declares them only once.
+A candidate's `on_elected` function is replaced by a redeclaration of the same function. In addition, a factory may
+create a new candidate in each test. So inside `coord.testing.in_memory`, declaring a function as a hook again removes
+its hooks from finished blocks. Hooks are not simply dropped at the end of a block, because a module that a test has
+imported declares them only once.
 """
 
 from __future__ import annotations
@@ -11,11 +13,12 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 from coord._features.calls.caller import Caller, CallerVar
+from coord._features.sources import source_of
 from coord._features.work import AsyncHook
-from coord._platform.callbacks import implementation, name_of
+from coord._process import frameworks
 
-#: The functions that remove hooks, by the election, the kind of hook, and the module and name of its function.
-_Declared = dict[tuple[str, str, object, str], list[Callable[[], None]]]
+#: The functions that remove hooks, by the election, the kind of hook, and the file and name of its function.
+_Declared = dict[tuple[str, str, str, str], list[Callable[[], None]]]
 
 
 @dataclass
@@ -25,6 +28,23 @@ class _Blocks:
 
 
 _BLOCKS: CallerVar[_Blocks] = CallerVar(_Blocks, per_lifetime=False)
+
+
+class Declaration:
+    """One declaration of the application's function as a hook."""
+
+    def __init__(self, hook: Callable[..., object]) -> None:
+        self.function = hook.function if isinstance(hook, AsyncHook) else hook
+        self.source = source_of(self.function)
+
+    def replaces(self, older: Declaration, caller: Caller) -> bool:
+        """Return whether this declaration takes the place of `older`, on the same candidate."""
+        if self.source != older.source:
+            return False  # even in a test, or the application would fail only in production
+        if older.source.is_reloaded_in(self.source):
+            return True
+        is_test = bool(_BLOCKS.get(caller).open) or frameworks.has_tests()
+        return self.source.line == older.source.line and (is_test or frameworks.is_notebook())
 
 
 @contextmanager
@@ -39,13 +59,12 @@ def replaceable_hooks(caller: Caller) -> Iterator[None]:
             blocks.finished.setdefault(key, []).extend(removals)
 
 
-def declare(caller: Caller, election: str, kind: str, hook: Callable[..., object], remove: Callable[[], None]) -> None:
+def declare(caller: Caller, election: str, kind: str, hook: Declaration, remove: Callable[[], None]) -> None:
     """Remove the hooks that `hook` replaces. `remove` undoes its own declaration. Does nothing outside a test."""
     blocks = _BLOCKS.get(caller)
     if not blocks.open:
         return
-    function = implementation(hook.function if isinstance(hook, AsyncHook) else hook)
-    key = election, kind, getattr(function, "__module__", None), name_of(function)
+    key = election, kind, hook.source.file, hook.source.name
     for remove_older in blocks.finished.pop(key, ()):
         remove_older()
     blocks.open[-1].setdefault(key, []).append(remove)

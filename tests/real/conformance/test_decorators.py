@@ -132,13 +132,15 @@ def test_leader_only_and_on_leader_campaign_by_themselves(here, other, fork, nam
     blocker.volunteer()
     until(lambda: blocker.is_leader)
     assert here.on_leader(first) is first
-    here.on_leader(lambda leadership: calls.put(("second", leadership.token)))
+    with pytest.raises(coord.ConfigurationError, match="second on_leader function"):
+        here.on_leader(lambda leadership: calls.put(("second", leadership.token)))
     fork(lambda: (here.stop(), other.stop()))
 
     assert in_threads(*[job] * 4) == ["done"] * 4, "the first calls wait for the election"
     blocker.close()
-    received = [calls.get(timeout=MAX_WAIT) for _ in range(2)]
-    assert received == [("first", tick()), ("second", tick())]
+    assert calls.get(timeout=MAX_WAIT) == ("first", tick())
+    assert here.election("leader").is_leader
+    assert other.election("leader").leader().value is None
     assert election_lock(here, "leader").queue == [], "the decorators did not share one candidate"
     here.stop()
     with pytest.raises(coord.ClosedError):

@@ -29,11 +29,17 @@ def name(prefix):
 
 
 class Terms:
-    """Records the calls of `on_elected` and `on_revoked`."""
+    """Records the calls of `on_elected` and `on_revoked`. The former continues with `work`."""
 
     def __init__(self, election):
         self.calls = []
-        election.on_elected(lambda leadership: self.calls.append(("elected", leadership, True)))
+        self.work = lambda leadership: None
+
+        @election.on_elected
+        def elected(leadership):
+            self.calls.append(("elected", leadership, True))
+            self.work(leadership)
+
         election.on_revoked(
             lambda leadership, reason: self.calls.append((reason, leadership, leadership.stopping.is_set()))
         )
@@ -52,15 +58,15 @@ class Terms:
 class Stubborn:
     """A hook that ignores `stopping`, and works until `may_end` is set."""
 
-    def __init__(self, election):
+    def __init__(self, election, terms=None):
         self.may_end, self.ended, started = threading.Event(), threading.Event(), SimpleQueue()
 
-        @election.on_elected
         def work(leadership):
             started.put(leadership)
             assert self.may_end.wait(MAX_WAIT)
             self.ended.set()
 
+        (terms or Terms(election)).work = work
         election.volunteer()
         self.leadership = started.get(timeout=MAX_WAIT)
 
@@ -69,18 +75,19 @@ def test_hooks_are_called_in_order_once_for_each_term(here, fork, name):
     election, calls = here.election(name), SimpleQueue()
 
     def first(leadership):
-        calls.put(("first", leadership.held()))
+        calls.put(("first", leadership.held(), election.is_leader))
 
     def revoked(leadership, reason):
         calls.put((reason, leadership.held()))
 
     assert election.on_elected(first) is first
     assert election.on_revoked(revoked) is revoked
-    election.on_elected(lambda leadership: calls.put(("second", election.is_leader)))
+    with pytest.raises(coord.ConfigurationError, match="second on_elected function"):
+        election.on_elected(lambda leadership: calls.put("second"))
     fork()
     for end, reason in ((election.resign, "resigned"), (election.close, "closed")):
         election.volunteer()
-        assert [calls.get(timeout=MAX_WAIT) for _ in range(2)] == [("first", True), ("second", True)]
+        assert calls.get(timeout=MAX_WAIT) == ("first", True, True)
         assert end()
         assert calls.get_nowait() == (reason, True), "the lock is released after the hooks"
     assert calls.empty() and election.failures == 0
@@ -104,18 +111,17 @@ class Cancelled(BaseException):
 
 @pytest.mark.parametrize("error", [KeyError, Cancelled])
 def test_a_hook_that_raises_ends_the_term(here, other, name, error):
-    election, skipped = here.election(name), []
+    election = here.election(name)
     terms = Terms(election)
 
-    @election.on_elected
     def fail(leadership):
         raise error
 
-    election.on_elected(lambda leadership: skipped.append(leadership))
+    terms.work = fail
     election.volunteer()
     assert terms.reasons(1) == ["failed"]
     with other.election(name).lead(timeout=MAX_WAIT):
-        assert (election.is_leader, election.failures, skipped) == (False, 1, [])
+        assert (election.is_leader, election.failures) == (False, 1)
     assert election.close()
 
 
@@ -136,7 +142,8 @@ def test_jeopardy_is_reported_while_another_hook_works(here, name):
 
 def test_resign_keeps_the_lock_until_the_work_has_stopped(here, other, name):
     election, successor = here.election(name, stop_timeout=0.02), other.election(name)
-    terms, work = Terms(election), Stubborn(election)
+    terms = Terms(election)
+    work = Stubborn(election, terms)
     successor.volunteer()
     assert election.resign() is False
     assert not election.is_leader and work.leadership.stopping.is_set()
@@ -156,13 +163,13 @@ def test_a_hook_may_resign_and_does_not_wait_for_itself(here, other, name, metho
     election, results = here.election(name, stop_timeout=10 * MAX_WAIT), []
     terms = Terms(election)
 
-    @election.on_elected
     def end(leadership):
         try:
             results.append(getattr(election, method)())
         except asyncio.CancelledError:  # an async hook is stopped by cancellation
             results.append(False)
 
+    terms.work = end
     election.volunteer()
     assert terms.reasons(1) == [reason]
     assert results == [False]
@@ -173,7 +180,8 @@ def test_a_hook_may_resign_and_does_not_wait_for_itself(here, other, name, metho
 def test_work_that_outlives_its_leadership_is_reported(here, other, name, lose_session, caplog, entry):
     stuck = SimpleQueue()
     election = here.election(name, stop_timeout=0.02, on_stuck=stuck.put, lock_delay=0)
-    terms, work = Terms(election), Stubborn(election)
+    terms = Terms(election)
+    work = Stubborn(election, terms)
     lose_session(here)
     assert stuck.get(timeout=MAX_WAIT) is work.leadership
     assert work.leadership.lost.is_set()
@@ -195,7 +203,8 @@ def test_work_that_outlives_its_leadership_is_reported(here, other, name, lose_s
 def test_work_that_outlives_its_coordinator_is_reported(here, name, expire):
     stuck = SimpleQueue()
     election = here.election(name, stop_timeout=0.02, on_stuck=stuck.put)
-    terms, work = Terms(election), Stubborn(election)
+    terms = Terms(election)
+    work = Stubborn(election, terms)
     session = here.session.id
     caller_of(sync(here)).running_loop().stop(0.0, end_session=False)
     assert stuck.get(timeout=MAX_WAIT) is work.leadership

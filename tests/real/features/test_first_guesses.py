@@ -116,11 +116,17 @@ def test_hooks_may_omit_their_parameters():
 
     with coord.Node(registry=None) as here:
         here.on_leader(lambda: calls.append("plain"))
-        here.on_leader(transparent(lambda: calls.append("transparent")))
-        here.on_leader(consuming(lambda: calls.append("consuming")))
-        here.on_leader(lambda leadership=None: calls.append(leadership.name))
+        hooks = {
+            "transparent": transparent(lambda: calls.append("transparent")),
+            "consuming": consuming(lambda: calls.append("consuming")),
+            "optional": lambda leadership=None: calls.append(leadership.name),
+        }
+        for name, hook in hooks.items():
+            election = here.election(name)
+            election.on_elected(hook)
+            election.volunteer()
         until(lambda: len(calls) == 4, "the hooks")
-        assert calls[:3] == ["plain", "transparent", "consuming"]
+        assert set(calls) == {"plain", *hooks}
         election, elected, revoked = here.election("x"), threading.Event(), threading.Event()
         assert election.on_elected(elected.set) == elected.set
         election.on_revoked(revoked.set)

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import threading
+from collections.abc import Callable
 
 from coord._features.elections.election import Election
 from coord._features.elections.leadership import Leadership
 
 
 class HookLog:
-    """The calls of one candidate's hooks."""
+    """The calls of one candidate's hooks. Its `on_elected` hook continues with `work`."""
 
     def __init__(self, election: Election) -> None:
+        self.work: Callable[[Leadership], object] = lambda leadership: None
         self.lines: list[tuple[str, int]] = []
         self._lock = threading.Lock()
         election.on_elected(self.elected)
@@ -20,6 +22,7 @@ class HookLog:
     def elected(self, leadership: Leadership) -> None:
         with self._lock:
             self.lines.append(("elected", leadership._request.token))
+        self.work(leadership)
 
     def revoked(self, leadership: Leadership, reason: str) -> None:
         with self._lock:

@@ -594,18 +594,17 @@ def test_leader_only_is_for_plain_functions(group: Group) -> None:
         named()
 
 
-def test_functions_on_leader_share_a_candidate(group: Group) -> None:
+def test_the_function_of_on_leader_runs_in_one_process(group: Group) -> None:
     ran: list[str] = []
     for name in ("a", "b"):
-        for what in ("one", "two"):
 
-            @group[name].on_leader
-            def record(leadership: Leadership, name: str = name, what: str = what) -> None:
-                ran.append(name + what)
+        @group[name].on_leader
+        def record(leadership: Leadership, name: str = name) -> None:
+            ran.append(name)
 
-            assert callable(record)
+        assert callable(record)
     group.run(1.0)
-    assert ran in (["aone", "atwo"], ["bone", "btwo"])
+    assert ran in (["a"], ["b"])
 
 
 def test_a_failed_member_does_not_log_that_its_campaign_will_be_retried(

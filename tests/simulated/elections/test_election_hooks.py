@@ -36,7 +36,6 @@ def test_hooks_are_called_in_order_with_a_reason(group: Group) -> None:
     election = group["a"].election("job", lock_delay=0)
     hooks = HookLog(election)
     assert election.on_elected(hooks.elected) == hooks.elected, "usable as a decorator"
-    election._candidate.hooks.of_kind["on_elected"].pop()
     election.volunteer()
     group.wait_until(lambda: len(hooks.lines) == 1)
     election.resign()
@@ -143,25 +142,24 @@ def test_a_candidate_whose_hook_raises_resigns_and_campaigns_again_later(
     election, other = group["a"].election("job"), group["b"].election("job")
     hooks, after = HookLog(election), []
 
-    @election.on_elected
     def fail(leadership: Leadership) -> None:
         after.append(group.now)
         if len(after) == 1:
             raise ZeroDivisionError("the first time")
 
-    election.on_elected(lambda leadership: after.append(-1.0))
+    hooks.work = fail
     election.volunteer()
     group.wait_until(lambda: len(hooks.lines) == 2)
     assert hooks.check() == ["failed"]
     assert election.failures == 1
-    assert len(after) == 1, "later hooks must not be called"
+    assert len(after) == 1
     other.volunteer()
     group.wait_until(lambda: other.is_leader, timeout=1.0, what="another leader, without a lock-delay")
     other.close()
     group.wait_until(lambda: election.is_leader)
     assert group.now - after[0] >= TTL
     group.run(1.0)
-    assert after[2] == -1.0
+    assert len(after) == 2 and election.is_leader
     coord._platform.logs.flush(5.0)
     assert "ZeroDivisionError: the first time" in caplog.text
 
@@ -192,12 +190,12 @@ def test_no_term_begins_before_the_work_of_the_last_has_stopped(group: Group) ->
     election = group["a"].election("job", lock_delay=0)
     hooks, stopped = HookLog(election), []
 
-    @election.on_elected
     def work(leadership: Leadership) -> None:
         assert leadership.stopping.wait(300.0)
         group.run(5.0)
         stopped.append(leadership._request.token)
 
+    hooks.work = work
     election.volunteer()
     group.after(3.0, group.lose_lock_now, "a")
     group.run(3.5)

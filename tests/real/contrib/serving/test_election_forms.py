@@ -22,6 +22,7 @@ from support.waiting import MAX_WAIT, until
 pytestmark = pytest.mark.newest
 
 FORMS = "on_leader", "on_elected", "run", "lead", "leader_only"
+PAIRS = [pair for pair in itertools.product(FORMS, repeat=2) if pair != ("on_leader", "on_leader")]
 
 
 @pytest.fixture
@@ -59,6 +60,16 @@ class Work:
             with suppress(asyncio.CancelledError):
                 await asyncio.sleep(0.005)
         return True
+
+
+class Crashing(Work):
+    def blocking(self, leadership):
+        super().blocking(leadership)
+        raise ConnectionError
+
+    async def awaiting(self, leadership):
+        await super().awaiting(leadership)
+        raise ConnectionError
 
 
 def declare(here, form, function):
@@ -99,7 +110,7 @@ async def use(here, form, work, api):
 
 
 @pytest.mark.parametrize("api", ["sync", "async"])
-@pytest.mark.parametrize(("first", "second"), list(itertools.product(FORMS, repeat=2)))
+@pytest.mark.parametrize(("first", "second"), PAIRS)
 def test_each_pair_of_forms_runs_and_terms_do_not_overlap(node, first, second, api):
     soon = partial(asyncio.to_thread, until)
     earlier = Work()
@@ -110,7 +121,7 @@ def test_each_pair_of_forms_runs_and_terms_do_not_overlap(node, first, second, a
         await soon(lambda: earlier.leadership)
         token = earlier.leadership.token
         tasks.append(asyncio.create_task(use(here, second, later, api)))
-        shares_term = second == "leader_only" or first == second == "on_leader"
+        shares_term = second == "leader_only"
         if not shares_term:
             await soon(lambda: caller_of(node).view.lock("election:leader").queue)
             await asyncio.sleep(0.02)
@@ -223,7 +234,7 @@ def test_leader_only_hands_the_leadership_to_the_hook_of_its_own_process_after_s
         assert until(lambda: terms) == [tick()]
 
 
-@pytest.mark.parametrize("use", ["is_leader", "resign", "on_revoked"])
+@pytest.mark.parametrize("use", ["resign", "on_revoked"])
 @pytest.mark.parametrize("has_campaigned", [False, True])
 def test_a_handle_that_is_mistaken_for_the_candidate_warns_once(node, caplog, use, has_campaigned):
     terms = []
@@ -236,12 +247,53 @@ def test_a_handle_that_is_mistaken_for_the_candidate_warns_once(node, caplog, us
         if has_campaigned:
             election.volunteer()
         assert election.leader()
-        if use == "is_leader":
-            assert not election.is_leader
-        elif use == "resign":
+        if use == "resign":
             assert election.resign()
     node.stop()
     assert [text.split()[0] for text in warnings(caplog)] == ([] if has_campaigned else [use])
+
+
+@pytest.mark.parametrize("api", ["sync", "async"])
+def test_a_handle_answers_for_the_process_until_it_campaigns(node, caplog, api):
+    here = node if api == "sync" else coord.aio.Coordinator(node)
+    election = here.election("leader")
+    assert not election.is_leader
+    terms = []
+    node.on_leader(terms.append)
+    until(lambda: terms)
+    assert election.is_leader and not here.election("other").is_leader
+    election.volunteer()
+    assert not election.is_leader
+    node.stop()
+    assert not here.election("leader").is_leader
+    assert not warnings(caplog)
+
+
+@pytest.mark.parametrize("api", ["sync", "async"])
+@pytest.mark.parametrize("form", ["on_leader", "on_elected", "run", "lead"])
+def test_a_crash_keeps_the_leadership_for_a_running_call(node, form, api):
+    crashing = Crashing()
+    call = Work()
+
+    async def main():
+        here = coord.aio.Coordinator(node)
+        tasks = [asyncio.create_task(use(here, form, crashing, api))]
+        try:
+            await asyncio.to_thread(until, lambda: crashing.leadership)
+            tasks.append(asyncio.create_task(use(here, "leader_only", call, api)))
+            await asyncio.to_thread(until, lambda: call.leadership)
+            crashing.may_end.set()
+            await asyncio.to_thread(call.leadership.lost.wait, MAX_WAIT)
+            await here.config.put("after", "any release")
+            assert node.election("leader").leader() is not None
+        finally:
+            crashing.may_end.set()
+            call.may_end.set()
+            await asyncio.gather(*tasks, return_exceptions=True)
+        await asyncio.to_thread(until, lambda: node.election("leader").leader() is None)
+        await here.stop()
+
+    asyncio.run(main())
 
 
 def test_the_only_handle_may_be_used_before_it_campaigns(node, caplog):
@@ -303,20 +355,20 @@ def test_a_factory_replaces_its_hook_from_an_earlier_test(here, form, starts_fir
 def test_other_hooks_are_not_replaced(here):
     called = []
 
-    def create_app(name, module=__name__):
-        def hook():
-            called.append(name)
+    def hook(name, leadership):
+        called.append(name)
+        leadership.release()
 
-        hook.__module__ = module
-        coord.aio.Coordinator(here).on_leader(hook)
+    def declare_hook(name):
+        declare(coord.aio.Coordinator(here), "on_elected", partial(hook, name))
 
-    create_app("production")
+    declare_hook("production")
+    with in_memory(here, serve=False):
+        declare(here, "on_elected", lambda leadership: hook("another function", leadership))
+        declare_hook("replaced")
     with in_memory(here):
-        create_app("another module", "elsewhere")
-        create_app("replaced")
-    with in_memory(here):
-        create_app("one")
-        create_app("two")
+        declare_hook("one")
+        declare_hook("two")
         here.start()
-        until(lambda: "two" in called)
-    assert called == ["production", "another module", "one", "two"]
+        until(lambda: len(called) >= 4)
+    assert sorted(called) == ["another function", "one", "production", "two"]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import threading
 import warnings
 
 import pytest
@@ -11,44 +10,10 @@ import pytest
 import coord
 import coord.aio
 from coord._features.calls.caller import caller_of
-from coord._features.elections import hooks
-from coord._features.elections.candidate import ELECTIONS
 from coord.contrib.asgi import with_lifespan
 from coord.testing import Group
-from support.waiting import MAX_WAIT, until
 
 pytestmark = pytest.mark.newest
-
-
-@pytest.mark.parametrize("asynchronous", [False, True])
-def test_a_hook_that_blocks_later_hooks_is_named_and_they_never_start(monkeypatch, caplog, asynchronous):
-    monkeypatch.setattr(hooks, "_BLOCKING_SECONDS", 0.1)
-    started = []
-
-    def orders(leadership):
-        started.append("orders")
-        leadership.stopping.wait()
-
-    def refunds(leadership):
-        started.append("refunds")
-
-    with coord.Node(registry=None) as node:
-        here = coord.aio.Coordinator(node) if asynchronous else node
-        here.on_leader(orders)
-        until(lambda: started)
-        here.on_leader(refunds)
-        until(lambda: ".orders of election 'leader' has been running" in caplog.text and ".refunds." in caplog.text)
-    assert started == ["orders"]
-
-
-def test_a_function_that_is_declared_after_the_election_runs_in_that_term():
-    first, second = threading.Event(), threading.Event()
-    with coord.Node(registry=None) as node:
-        node.on_leader(lambda leadership: first.set())
-        assert first.wait(MAX_WAIT)
-        until(lambda: not ELECTIONS.get(caller_of(node))["leader"][0].campaign.term.tasks)
-        node.on_leader(lambda leadership: second.set())
-        assert second.wait(MAX_WAIT)
 
 
 def test_a_leadership_whose_lease_runs_out_is_logged_and_counted_once(caplog):

@@ -221,9 +221,12 @@ def test_a_callback_does_not_inherit_the_context_of_the_request_that_provides_it
 @each_style
 def test_a_hook_does_not_inherit_from_the_previous_hook(application, style):
     seen = []
-    for _ in range(2):
-        here, function = application.function(style, lambda: (seen.append(tag.get()), tag.set("acme"), None)[-1])
-        here.on_leader(function)
+    here, function = application.function(style, lambda: (seen.append(tag.get()), tag.set("acme"), None)[-1])
+    election = here.election("leader")
+    election.on_revoked(election.on_elected(function))  # both run on one thread
+    election.volunteer()
+    until(lambda: seen)
+    getattr(election, "sync", election).close()
     until(lambda: len(seen) == 2)
     assert seen == ["", ""]
 

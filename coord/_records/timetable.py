@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from contextlib import nullcontext, suppress
 from datetime import datetime, timedelta, timezone, tzinfo
 from functools import lru_cache
-from itertools import islice, pairwise
+from itertools import islice, pairwise, takewhile
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from cronsim import CronSim, CronSimError
@@ -32,6 +32,7 @@ SERVING = "coord/serving/"
 #: Readers of 0.3.0 cut an owner's name at "~", so they attribute all of its keys to the same worker.
 _PAGE_MARK = "~+"
 
+_DAY_MINUTES = 24 * 60
 _YEAR = 366 * 86_400
 _YEAR_5000 = 95_617_584_000
 _INTERVAL_MIN, _INTERVAL_MAX = 1, 10 * _YEAR
@@ -142,6 +143,16 @@ class Timetable:
                 )
         return ""
 
+    def moves_with(self, offset: timedelta) -> bool:
+        """Return whether the due times differ between UTC and a zone with this offset, which must not be zero."""
+        if not isinstance(self.when, str) or isinstance(self, SingleTime):
+            return False
+        minute, hour, *days = self.when.split()
+        if any(field not in ("*", "*/1") for field in days):
+            return True
+        due = _minutes_of_day(minute, hour)
+        return due != {(each + offset // timedelta(minutes=1)) % _DAY_MINUTES for each in due}
+
     def path(self, name: str) -> str:
         """Return the config key that stores this schedule for the job `name`."""
         digest = hashlib.sha256(f"{self.when} {self.tz}".encode()).hexdigest()
@@ -218,6 +229,13 @@ def _shortest_cron_period(expression: str) -> float:
     start = datetime.fromtimestamp(_RECENT, timezone.utc)
     gaps = (b - a for a, b in pairwise(islice(_cron(expression, start), _PERIOD_SAMPLES)))
     return min((gap.total_seconds() for gap in gaps), default=math.inf)
+
+
+@lru_cache(maxsize=256)
+def _minutes_of_day(minute: str, hour: str) -> frozenset[int]:
+    start = datetime.fromtimestamp(_RECENT, timezone.utc)
+    due = takewhile(lambda moment: moment <= start + timedelta(days=1), _cron(f"{minute} {hour} * * *", start))
+    return frozenset(moment.hour * 60 + moment.minute for moment in due)
 
 
 def _cron(expression: str, start: datetime) -> CronSim:

@@ -15,6 +15,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
+from operator import methodcaller
 from types import FrameType, TracebackType
 from typing import TYPE_CHECKING, Any, Literal, overload
 from weakref import ref
@@ -26,16 +27,16 @@ from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.wire.owner_names import shown
 from coord._durations import in_seconds
 from coord._features.callables import Decorated, Name
-from coord._features.calls.caller import Caller, CallerVar, HasCaller, caller_of
+from coord._features.calls.caller import Caller, HasCaller, caller_of
 from coord._features.calls.inline_caller import send_acquire
 from coord._features.calls.recall import facts_in_use
-from coord._features.calls.steps import W, WaitStep, run
-from coord._features.locks import blocks, closing
+from coord._features.calls.steps import Steps, W, WaitStep, run
+from coord._features.locks import blocks, closing, reentry
+from coord._features.locks.app_transactions import APP_TRANSACTIONS, AppTransactions
 from coord._features.locks.hold import Hold as Hold
-from coord._features.locks.hold import check_granted, leave
+from coord._features.locks.hold import await_lease, check_granted, leave, set_retention
 from coord._features.locks.hold_state import Phase, request_of, state_of
 from coord._features.locks.lost_waits import guarded
-from coord._features.running import lost_terms
 from coord._features.running.recording import record_loss, record_request, record_skip
 from coord._features.signatures import Decorator
 from coord._features.usage import guesses, misuse
@@ -64,8 +65,7 @@ DELAY_SECONDS_MAX = 60.0
 #: How long a shared request waits before it checks whether it is waiting for its own caller.
 _NESTED_CHECK_SECONDS = 0.25
 
-#: A plugin's function that receives the metric label of an application's lock, in the thread or task that releases it.
-BEFORE_RELEASE: CallerVar[Callable[[str], None] | None] = CallerVar(lambda: None, per_lifetime=False)
+_thread_waiter = methodcaller("waiter")
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -149,6 +149,12 @@ class Lock:
     held if the exception skips the release.
     """
 
+    # Handles are created very often, so the fields that few of them change have their defaults here.
+    _is_optional = False
+    _value = b""
+    #: The number of `__exit__` calls that could not be matched to a block.
+    _unmatched_exits = 0
+
     def __init__(
         self,
         coordinator: HasCaller | Caller,
@@ -164,6 +170,7 @@ class Lock:
         ttl: float | timedelta | None = None,
         cached: bool = False,
         metric_label: str | None = None,
+        until_commit: bool = True,
     ) -> None:
         """Create a lock handle. See `Coordinator.lock` for the arguments."""
         name = check_name(name, "lock", commands.LOCK_NAME_BYTES_MAX)
@@ -201,19 +208,16 @@ class Lock:
         self._reclaim = bool(reclaim)
         self._caller = caller_of(coordinator)
         self._key = self._caller, name
-        self._before_release: Callable[[str], None] | None = None
+        self._until_commit = until_commit
+        self._transactions: AppTransactions | None = None
         #: Whether the application chose the name, and it has one of coord's own prefixes.
         self._may_be_reserved = False
-        self._is_optional = False
-        self._value = b""
         self._mutex = new_rlock()
         self._pid = os.getpid()
         #: The latest hold, which may not be granted yet, and the thread or task that requested it (None for a `with`
         #: block).
         self._hold: Hold | None = None
         self._user: ref[Any] | None = None
-        #: The number of `__exit__` calls that could not be matched to a block.
-        self._unmatched_exits = 0
 
     @overload
     def acquire(self, blocking: Literal[True] = True, timeout: Literal[-1] = -1) -> Hold: ...
@@ -239,6 +243,8 @@ class Lock:
         If the call has to start the coordinator, it raises the error of a failed start. However, while a server such
         as gunicorn is loading the application, a call without a timeout retries until the group is available.
 
+        Inside a Django transaction, a call without a timeout raises LockTimeout after `default_timeout`.
+
         Raises AlreadyHeld if this handle already holds or is acquiring the lock, or if the caller is inside a `with`
         block of the same lock and would deadlock. Raises ConfigurationError if other handles use the lock with a
         different number of permits. Can also raise QueueFull and QuotaExceeded. The request is withdrawn after any
@@ -251,7 +257,10 @@ class Lock:
         if acquisition.waits_forever and blocks.in_tasks:
             self._check_event_loop()
         try:
-            run(guarded(self._caller, acquisition.steps(lambda loop: loop.waiter(), self._is_nested)))
+            if self._transactions is None:
+                run(guarded(self._caller, acquisition.steps(_thread_waiter, self._is_nested)))
+            else:
+                run(guarded(self._caller, self._steps_in_transactions(acquisition, self._transactions)))
             return acquisition.hold
         except BaseException:
             # Includes KeyboardInterrupt, which can be raised on any line.
@@ -325,8 +334,9 @@ class Lock:
                 self._settle_unmatched(1)
             else:
                 # `acquire()` followed by `ExitStack.push(lock)`.
-                assert self._hold is not None, "__exit__ was called without a matching __enter__"
-                leave(self._hold, error)
+                assert self._hold or self._transactions, "__exit__ was called without a matching __enter__"
+                if self._hold is not None:  # a transaction may have taken the hold
+                    leave(self._hold, error)
 
     @with_backstop(_exit)
     def __exit__(
@@ -357,8 +367,44 @@ class Lock:
             value=self._value,
             cached=self._cached,
             metric_label=self._metric_label,
-            before_release=self._before_release,
+            is_retained=None if self._transactions is None else self._is_retained,
         )
+
+    def _steps_in_transactions(self, acquisition: Acquisition, transactions: AppTransactions) -> Steps:
+        """Yield the steps of a thread's acquisition, if a plugin reports the application's transactions."""
+        is_limited = acquisition.limit_in_transaction()
+        if self._until_commit and not self.shared and self.permits == 1:
+            # The keepers then end before any commit hook that the block adds, which may wait for this lock.
+            transactions.keepers()
+        retained = reentry.of_this_thread(self._caller, self.name)
+        if retained is not None and self.permits == 1 and retained.admits(self.shared):
+            yield from acquisition.steps_to_enter(retained)
+        else:
+            retained = None
+        if acquisition.hold is None and (retained is None or state_of(retained.hold).has_ended):
+            yield from acquisition.steps(_thread_waiter, self._is_nested)
+        if acquisition.hold is None and is_limited:
+            raise timed_out_in_transaction(self)
+
+    def _is_retained(self, hold: Hold) -> bool:
+        """Pass a hold that is being released to the caller's transactions. Return whether the lock must stay held."""
+        assert self._transactions is not None
+        state, retained = state_of(hold), reentry.of_hold(hold)
+        if retained is not None and not retained.entries:
+            return retained.is_needed()  # it was already released inside its block
+        if self._until_commit:
+            can_keep = self.permits == 1 and not hold.shared and (state.is_held() or state.phase is Phase.KEPT)
+            keepers = self._transactions.keepers() if can_keep else None
+            if keepers is None and retained is None:
+                self._transactions.warn_of_release(request_of(hold).metric_label)
+            for keeper in keepers or ():
+                keeper.keep(hold)
+        if (retained := reentry.of_hold(hold)) is None or not retained.leave():
+            return False
+        with self._mutex:
+            if self._hold is hold:  # the handle is free for other threads
+                self._hold = None
+        return True
 
     def _current_hold(self) -> Hold | None:
         """Return the `Hold` of the enclosing `with` block on this handle. Outside a block, return the latest `Hold`."""
@@ -418,7 +464,8 @@ class Lock:
     def _active_blocks(self) -> list[blocks.LockBlock]:
         """Return the `with` blocks that are holding or waiting for this lock, and may depend on the calling thread."""
         found = blocks.near_caller(self._key)
-        return [block for block in found if block.hold is None or not state_of(block.hold).has_ended]
+        found = [block for block in found if block.hold is None or not state_of(block.hold).has_ended]
+        return found and [block for block in found if block.hold is None or not reentry.is_idle(block.hold)]
 
     def _check_not_reentered(self) -> None:
         """Raise AlreadyHeld if the caller is inside a `with` block on this handle.
@@ -436,7 +483,11 @@ class Lock:
 
         This happens when all permits are held by blocks that cannot exit while this thread waits.
         """
-        rivals = [block for block in self._active_blocks() if block.hold and not (self.shared and block.hold.shared)]
+        rivals = [
+            block
+            for block in self._active_blocks()
+            if block.hold and not (self.shared and reentry.is_shared(block.hold))
+        ]
         if self.permits > 1:
             # A producer may take permits through separate handles, and pass them to threads that release them.
             rivals = [block for block in rivals if block.handle is self]
@@ -529,7 +580,7 @@ class Acquisition:
                 return
             if state_of(hold).is_held():
                 break
-            is_in_time = yield from _await_lease(loop, hold, deadline)
+            is_in_time = yield from await_lease(loop, hold, deadline)
             if state_of(hold).is_held():
                 break
             self.cancel()
@@ -537,6 +588,37 @@ class Acquisition:
                 return
         if lock._hold is not hold:  # another thread or task was using the handle
             lock._keep(hold, self._user)
+
+    def limit_in_transaction(self) -> bool:
+        """Limit an endless wait to `default_timeout` if the caller may be in a transaction. Return whether it was.
+
+        The database cannot see a cycle between its row locks and coord's locks.
+        """
+        transactions = self._lock._transactions
+        if transactions is None or not (self._waits and self.waits_forever) or not transactions.may_be_open():
+            return False
+        self.seconds = self._lock._caller.default_timeout
+        return True
+
+    async def lift_limit_outside_transaction(self) -> None:
+        """Raise LockTimeout after a task's limited wait, unless the transaction was that of another task."""
+        assert self._lock._transactions is not None
+        if await self._lock._transactions.is_open_in_task():
+            raise timed_out_in_transaction(self._lock)
+        self.seconds = FOREVER
+
+    def steps_to_enter(self, retained: reentry.Retained) -> Steps:
+        """Like `steps`, for a lock that the calling thread has retained."""
+        lock, hold = self._lock, retained.hold
+        try:
+            lock._occupy(hold, self._user, self._in_block)
+            if (yield from retained.enter(lock.shared, lock._ttl, self.seconds if self._waits else 0.0)):
+                self.hold = hold
+                set_retention(hold, lock._is_retained)
+        finally:
+            with lock._mutex:
+                if self.hold is None and lock._hold is hold:
+                    lock._hold = None
 
     def _new_attempt(self, loop: Loop, new_waiter: Callable[[Loop], W]) -> tuple[Hold, W]:
         """Occupy the handle with a new hold, which either comes from the cache or is ready to be requested."""
@@ -567,7 +649,7 @@ class Acquisition:
         """Wait until the request is granted, denied or refused. Return False on timeout."""
         request = request_of(hold)
         while self._lock.shared and self.waits_forever and is_nested and not request.notified:
-            if (yield WaitStep(waiter, _NESTED_CHECK_SECONDS)) or not is_nested():
+            if (yield WaitStep(waiter, _NESTED_CHECK_SECONDS)) or not is_nested() or loop.clock() >= deadline:
                 break
             yield partial(_check_not_behind_writer, self._lock, hold)
         if request.notified or (yield WaitStep(waiter, deadline - loop.clock())):
@@ -593,7 +675,7 @@ class Acquisition:
         return request.outcome == GRANTED
 
     def retries_start(self) -> bool:
-        return self.waits_forever and self._lock._caller.serving.calls_outlast_outage()
+        return self.seconds == FOREVER and self._lock._caller.serving.calls_outlast_outage()
 
     def _await_start(self, deadline: float) -> float | None:
         """Start a lazy or forked coordinator. Return the remaining seconds, or None if the lock has timed out."""
@@ -625,19 +707,6 @@ def _check_not_behind_writer(lock: Lock, hold: Hold) -> None:
                 "is waiting for that block, and this request is queued behind it. Locks are not re-entrant. Acquire "
                 "the lock only in the outer block."
             )
-
-
-def _await_lease(loop: Loop, hold: Hold, deadline: float) -> Generator[Any, Any, bool]:
-    """Wait until the lease of a granted lock is valid or has ended permanently. Return False on timeout.
-
-    The lease can be invalid because this process was paused after the grant.
-    """
-    lease = state_of(hold).lease
-
-    def is_decided() -> bool | None:
-        return bool(lease.ended or lease.is_valid(loop.clock())) or None
-
-    return lease.is_valid(loop.clock()) or bool((yield partial(lost_terms.when, loop, is_decided, deadline)))
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -724,9 +793,9 @@ def check_sequencer(
 
 
 def for_application(lock: Lock) -> Lock:
-    """Apply `BEFORE_RELEASE` and the warning about reserved names to an application's `lock`, and return the lock."""
+    """Apply `APP_TRANSACTIONS` and the warning about reserved names to an application's `lock`, and return it."""
     lock._may_be_reserved = lock.name.startswith(LOCK_PREFIXES)
-    lock._before_release = BEFORE_RELEASE.get(lock._caller)
+    lock._transactions = APP_TRANSACTIONS.get(lock._caller)
     return lock
 
 
@@ -787,6 +856,14 @@ def timed_out(lock: Lock, function: str = "") -> LockTimeout:
         return LockTimeout(f"{failure}. The group is unavailable: {caller.view.why_no_answer()}")
     remedy = "Run `coord lock ls` or call lock.describe() to see the current holder. If it is free, run `coord status`."
     return LockTimeout(failure if function else f"{failure}. {remedy}")
+
+
+def timed_out_in_transaction(lock: Lock) -> LockTimeout:
+    return LockTimeout(
+        f"{str(timed_out(lock)).removesuffix('.')}. Inside a database transaction, a wait without a timeout ends after "
+        f"default_timeout ({lock._caller.default_timeout:g} s), because the holder may be waiting for this "
+        "transaction's rows or locks. Take locks in one order, before you write rows. To wait longer, pass a timeout."
+    )
 
 
 def has_outage(caller: Caller) -> bool:

@@ -7,7 +7,10 @@ Only servers load those two files, so commands, shells and tests run no backgrou
 `here` is the project's coordinator: `coord.from_env(**settings.COORD)`. The setting is optional, and its `data_dir`
 defaults to "coord-data" in BASE_DIR. `async_here` is the same coordinator for asyncio, whose jobs need an ASGI server
 or `manage.py coord worker`. Declare background work in the `jobs` module of an installed app. Its database connections
-are closed when it ends. The plugin logs one warning if a lock is released inside `atomic()`, before the commit.
+are closed when it ends. A cron expression that depends on the time zone needs `tz`, unless TIME_ZONE is UTC.
+
+An exclusive lock that a thread releases inside `atomic()` stays held until the transaction ends, and a job that would
+run inside `atomic()` raises ConfigurationError. See `until_commit` of `Coordinator.lock`.
 """
 
 from __future__ import annotations
@@ -20,21 +23,22 @@ from django.apps import apps as installed_apps  # the name `apps` belongs to the
 from django.core import asgi as django_asgi
 from django.core import wsgi as django_wsgi
 from django.core.handlers.wsgi import WSGIHandler
-from django.core.signals import request_started
+from django.core.signals import request_finished, request_started
 from django.db.backends.signals import connection_created
 
 import coord
 import coord.aio
 from coord._features.calls.caller import caller_of
-from coord._features.locks.lock import BEFORE_RELEASE
+from coord._features.jobs.project_zone import PROJECT_ZONE
+from coord._features.locks.app_transactions import APP_TRANSACTIONS
 from coord._platform import forks
 from coord._platform.logs import blocking_logger
 from coord._process import frameworks
 from coord.contrib import asgi
 from coord.contrib._wsgi_start import REQUEST_SECONDS, on_request, serve_in_forked_workers, serve_once_loaded
-from coord.contrib.django._atomic import AtomicCheck, record_connection
+from coord.contrib.django._atomic import AtomicBlocks, end_finished, record_connection
 from coord.contrib.django._connections import close_pools, closing_connections, forget_pools
-from coord.contrib.django._settings import from_settings
+from coord.contrib.django._settings import from_settings, project_zone
 from coord.errors import ConfigurationError
 
 __all__ = ["async_here", "get_asgi_application", "get_wsgi_application", "here"]
@@ -47,6 +51,7 @@ _handles: dict[None, coord.aio.Coordinator] = {}
 
 # A persistent connection may be opened before the first use of `here`.
 connection_created.connect(record_connection)
+request_finished.connect(end_finished)
 
 
 def __getattr__(name: str) -> Any:
@@ -60,7 +65,8 @@ def _handle() -> coord.aio.Coordinator:
     if not _handles:
         sync = from_settings()
         sync.wrap_work(closing_connections)
-        BEFORE_RELEASE.set(caller_of(sync), AtomicCheck().before_release)
+        APP_TRANSACTIONS.set(caller_of(sync), AtomicBlocks())
+        PROJECT_ZONE.set(caller_of(sync), project_zone)
         forks.after_fork(forget_pools)
         _handles.setdefault(None, coord.aio.Coordinator(sync))  # atomic, and an unused handle has started nothing
     return _handles[None]

@@ -6,9 +6,11 @@ import os
 import re
 import sys
 from collections.abc import Mapping
+from datetime import tzinfo
 from inspect import signature
 
 from django.conf import settings
+from django.utils import timezone
 
 import coord
 from coord._backends.second_group import guard_of
@@ -48,6 +50,11 @@ def from_settings() -> coord.Client:
         guard.module = getattr(module, "__file__", None) or guard.module
         guard.finders.append(lambda: [misplaced[name] for name in misplaced if setting_warnings.names_address(name)])
     return here
+
+
+def project_zone() -> tzinfo | None:
+    """Return the zone of settings.TIME_ZONE, or None if the project uses that of the system."""
+    return timezone.get_default_timezone() if settings.TIME_ZONE else None
 
 
 def _misplaced(given: Mapping[str, object]) -> dict[str, Mistake]:

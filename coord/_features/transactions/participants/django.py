@@ -61,6 +61,13 @@ def participant_for(connection: Any, adapt: Adapt, best_effort: bool) -> Any:
     return DjangoConnection(connection, adapt)
 
 
+def is_in_test_case(connection: Any) -> bool:
+    """Return whether TestCase opened any of the atomic blocks. Raises ConfigurationError before Django 4.1."""
+    if not hasattr(connection, "atomic_blocks"):
+        raise unsupported_version("Django", "connection.atomic_blocks")
+    return any(_is_from_test_case(block) for block in connection.atomic_blocks)
+
+
 def _is_from_test_case(block: Any) -> bool:
     """Return whether TestCase opened this atomic block. There is no public API; `durable=True` reads the same flag."""
     if not hasattr(block, "_from_testcase"):

@@ -10,7 +10,6 @@ from typing import Any
 
 from coord._features.recipes import barrier, counter, party
 from coord._features.usage import guesses
-from coord._features.usage.misuse import DEFAULT_TIMEOUT
 from coord.aio.bridge import Bridge
 from coord.aio.reads import read_on_thread
 from coord.aio.subscription import AsyncFeed, Subscription
@@ -94,11 +93,8 @@ class Barrier:
         """Remove the barrier, which releases all waiters. Returns False if it did not exist."""
         return await self._bridge.request(self.sync.remove, timeout)
 
-    async def wait(self, timeout: float | timedelta | None = DEFAULT_TIMEOUT) -> bool:
-        """Wait for the barrier to be removed. Returns False after `timeout` seconds (-1 waits forever).
-
-        Without a timeout, the call returns False after `default_timeout` (10 s), and logs a warning once.
-        """
+    async def wait(self, timeout: float | timedelta | None = -1) -> bool:
+        """Wait for the barrier to be removed. With a `timeout`, return False after that many seconds."""
         return await self._bridge.wait(partial(self.sync.wait, timeout))
 
 
@@ -117,21 +113,18 @@ class DoubleBarrier:
     def count(self) -> int:
         return self.sync.count
 
-    async def enter(self, timeout: float | timedelta | None = DEFAULT_TIMEOUT) -> bool:
-        """Wait for `count` participants to arrive. Returns False after `timeout` seconds (-1 waits forever).
-
-        Without a timeout, the call returns False after `default_timeout` (10 s), and logs a warning once.
+    async def enter(self, timeout: float | timedelta | None = -1) -> bool:
+        """Wait for `count` participants to arrive. With a `timeout`, return False after that many seconds.
 
         If the task is cancelled, this participant withdraws, or leaves the round if the round has just started.
         """
         return await self._bridge.wait(partial(self.sync.enter, timeout), partial(_leave_now, self.sync.leave))
 
-    async def leave(self, timeout: float | timedelta | None = DEFAULT_TIMEOUT) -> bool:
+    async def leave(self, timeout: float | timedelta | None = -1) -> bool:
         """Leave the barrier, and wait until all other participants have left.
 
-        Returns False after `timeout` seconds (-1 waits forever). Without a timeout, the call returns False after
-        `default_timeout` (10 s), and logs a warning once. If the task is cancelled, this participant leaves in the
-        background.
+        With a `timeout`, returns False after that many seconds. If the task is cancelled, this participant leaves in
+        the background.
         """
         return await self._bridge.wait(partial(self.sync.leave, timeout), _nothing)
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import itertools
+import math
 from collections.abc import Iterator
-from contextlib import suppress
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, cast
 from urllib.parse import quote
@@ -17,7 +17,6 @@ from coord._features.config.config_map import ConfigMap
 from coord._features.recipes.reconciler import Command, Reconciler, deadline_of, seconds_left
 from coord._features.running.enclosing import full_timeouts
 from coord._features.usage.arguments import NAME_BYTES_MAX, check_name
-from coord._features.usage.misuse import DEFAULT_TIMEOUT, call_barrier_wait
 from coord._platform.statements import InterruptSafeCondition
 from coord._platform.threads import copy_error
 from coord.errors import AlreadyHeld, ConfigurationError, Conflict, NotHeld, OutcomeUnknown, Unavailable
@@ -71,37 +70,39 @@ class Barrier:
         """
         return self._config.delete(self._key, timeout=self._caller.await_group(timeout))
 
-    def wait(self, timeout: float | timedelta | None = DEFAULT_TIMEOUT) -> bool:
-        """Wait up to `timeout` seconds for the barrier to be removed, and return whether it was.
+    def wait(self, timeout: float | timedelta | None = -1) -> bool:
+        """Wait for the barrier to be removed, and return True. Without a timeout, the call never returns False.
 
         Returns True immediately if the barrier does not exist. A removal counts even if the barrier is then recreated.
-        Returns False after the timeout if the barrier still exists or the group is unreachable.
 
-        timeout: -1 waits forever. None or no argument means `default_timeout` (10 s). If a call without the argument
-            returns False, coord logs a warning once. A correct `while not barrier.wait()` loop also gets that
-            warning, unless it passes a timeout.
+        timeout: the seconds after which to return False if the barrier still exists or the group is unreachable. The
+            default of -1 waits forever, and None means `default_timeout` (10 s).
         """
-        return call_barrier_wait(self._wait_within, timeout, "wait", self.name)
-
-    def _wait_within(self, timeout: float | timedelta | None) -> bool:
         started, timeout = self._caller.try_start(timeout)
         if not started:
             return False
-        config, loop = self._config, self._caller.running_loop()
+        loop = self._caller.running_loop()
         deadline = deadline_of(self._caller, loop, timeout)
-        # A caller without a timeout ignores the result, so an early False would let it pass the barrier.
-        with full_timeouts(), suppress(Unavailable):
-            # The caller may learn of the barrier before this member does, so a plain read could miss it.
-            first = config.entry(self._key, linearizable=True, timeout=max(0.0, deadline - loop.clock()))
-            while first is not None:
-                with config.watch(self._key, initial=False, exact=True, timeout=seconds_left(loop, deadline)) as watch:
-                    current = config.entry(self._key, timeout=max(0.0, deadline - loop.clock()))
-                    if current is None or current.created != first.created:
-                        break
-                    if next(watch, None) is None:
-                        return False
-            return True
-        return False
+        try:
+            with full_timeouts():
+                return self._await_removal(loop, deadline)
+        except Unavailable:
+            if deadline == math.inf:
+                raise  # a caller without a timeout ignores the result, so False would let it pass the barrier
+            return False
+
+    def _await_removal(self, loop: Loop, deadline: float) -> bool:
+        config = self._config
+        # The caller may learn of the barrier before this member does, so a plain read could miss it.
+        first = config.entry(self._key, linearizable=True, timeout=max(0.0, deadline - loop.clock()))
+        while first is not None:
+            with config.watch(self._key, initial=False, exact=True, timeout=seconds_left(loop, deadline)) as watch:
+                current = config.entry(self._key, timeout=max(0.0, deadline - loop.clock()))
+                if current is None or current.created != first.created:
+                    break
+                if next(watch, None) is None and deadline != math.inf:
+                    return False
+        return True
 
 
 _OUT, _ENTERING, _WITHDRAWING, _INSIDE, _LEAVING = "out", "entering", "withdrawing", "inside", "leaving"
@@ -160,8 +161,8 @@ class DoubleBarrier(Reconciler):
             self._condition = InterruptSafeCondition()
         self._reset()
 
-    def enter(self, timeout: float | timedelta | None = DEFAULT_TIMEOUT) -> bool:
-        """Wait up to `timeout` seconds for `count` participants to arrive, and return True when the round starts.
+    def enter(self, timeout: float | timedelta | None = -1) -> bool:
+        """Wait for `count` participants to arrive, and return True when the round starts.
 
         Returns False if the round did not start within `timeout` seconds (-1 waits forever). In that case, no round
         includes this participant. Confirming this takes one more response from the group after the timeout. If none
@@ -172,11 +173,8 @@ class DoubleBarrier(Reconciler):
         a different count, and QuotaExceeded at a limit. After an exception, this handle is inside only if it was before
         the call.
 
-        timeout: as in `Barrier.wait`, so the default is `default_timeout` (10 s).
+        timeout: as in `Barrier.wait`, so the call waits forever by default.
         """
-        return call_barrier_wait(self._enter_within, timeout, "enter", self.name)
-
-    def _enter_within(self, timeout: float | timedelta | None) -> bool:
         started, timeout = self._caller.try_start(timeout)
         if not started:
             return False
@@ -207,7 +205,7 @@ class DoubleBarrier(Reconciler):
                 self._set_mode(loop, _LEAVING, unless=(_OUT,))
             raise
 
-    def leave(self, timeout: float | timedelta | None = DEFAULT_TIMEOUT) -> bool:
+    def leave(self, timeout: float | timedelta | None = -1) -> bool:
         """Leave the round, and return True once all its participants have left or died.
 
         Returns False if some are still inside after `timeout` seconds (-1 waits forever). This participant has then
@@ -215,11 +213,8 @@ class DoubleBarrier(Reconciler):
 
         Raises NotHeld if this handle is not inside.
 
-        timeout: as in `Barrier.wait`, so the default is `default_timeout` (10 s).
+        timeout: as in `Barrier.wait`, so the call waits forever by default.
         """
-        return call_barrier_wait(self._leave_within, timeout, "leave", self.name)
-
-    def _leave_within(self, timeout: float | timedelta | None) -> bool:
         timeout, loop = self._caller.await_start(timeout), self._caller.running_loop()
         loop.check()
         deadline = deadline_of(self._caller, loop, timeout)

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import AsyncContextDecorator, ContextDecorator, suppress
 from contextvars import ContextVar
@@ -139,8 +138,6 @@ class _Omitted(int):
 
 #: The default timeout of `acquire`.
 NO_TIMEOUT: Any = _Omitted(-1)
-#: The default timeout of a barrier's waits. It means the same as None, but its expiry is logged.
-DEFAULT_TIMEOUT: Any = object()
 _ADDRESS = re.compile(r"<\S.* at 0x[0-9a-fA-F]+[>;]")
 
 
@@ -160,22 +157,6 @@ def check_acquire(lock: str, handle_timeout: float | None, blocking: object, tim
             handle_timeout,
         )
     return -1
-
-
-def call_barrier_wait(wait: Callable[[T | None], bool], timeout: T, method: str, name: str) -> bool:
-    """Return `wait(timeout)`. Warn if it times out and the caller, who gave no timeout, may ignore that."""
-    if timeout is not DEFAULT_TIMEOUT:
-        return wait(timeout)
-    if wait(None):
-        return True
-    warn(
-        f"barrier {method}",
-        "%s() of barrier %r returned False after default_timeout, so the program may continue too early. Pass "
-        "timeout=-1 to wait forever, or pass a timeout and check the result.",
-        method,
-        name,
-    )
-    return False
 
 
 def check_address(name: str, what: str) -> None:

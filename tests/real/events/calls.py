@@ -200,7 +200,7 @@ CALLS = [
     ),
 ]
 
-#: Waits for another process, whose default timeout runs out even if the group is healthy.
+#: Waits for another process, which outlast the default timeout even if the group is healthy.
 WAITS_IN_VAIN = [
     Call("Barrier.wait", lambda s: s.barrier.wait(), given=lambda s: s.barrier.create(), is_true=True),
     Call("DoubleBarrier.enter", lambda s: s.here.double_barrier(s.name, 2).enter(), is_true=True),

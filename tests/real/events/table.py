@@ -16,7 +16,7 @@ EVENTS = {
     "restart": "A lone process is killed and restarted. Its first call is not refused because of its predecessor.",
     "outage": "A call starts the coordinator during an outage. It uses a long timeout in full, and raises Unavailable.",
     "interrupt": "Ctrl-C arrives during the call. It reaches the caller, and nothing is left behind.",
-    "default": "The default timeout runs out. The call raises, warns or keeps waiting, but does not pretend success.",
+    "default": "The default timeout runs out. The call raises or keeps waiting, but does not pretend success.",
 }
 
 

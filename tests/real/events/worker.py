@@ -41,7 +41,6 @@ _BRIEF = 0.5
 #: The keys that must not outlast a call.
 _TRANSIENT_KEYS = ("coord/party/", "coord/double-barrier/")
 _HANGS = "has not returned"
-_UNWARNED = "returned a false result without a warning"
 
 
 class Refused(Exception):
@@ -231,12 +230,8 @@ class Worker:
         self.run_out_of_time()
 
     def run_out_of_time(self):
-        """Make every call without a timeout while the group is away. It must raise, warn, or wait for the group."""
+        """Make every call without a timeout while the group is away. It must raise, or wait for the group."""
         self.here.start(LONG)
-        warnings = []
-        handler = logging.Handler(logging.WARNING)
-        handler.emit = lambda record: warnings.append(record.getMessage())
-        logging.getLogger("coord.usage").addHandler(handler)
         prepared = threading.Semaphore(0)
         is_away = threading.Event()
 
@@ -250,7 +245,7 @@ class Worker:
             try:
                 row.run()
             except Refused:
-                return _UNWARNED
+                return "returned a false result"
             except coord.CoordError:
                 return RIGHT
             return "returned without the group"
@@ -262,14 +257,7 @@ class Worker:
         is_away.set()
         _join(threads, 5 * _BRIEF)  # a slower machine only makes the test more lenient
         until(lambda: all(row.outcome != _HANGS for row in self.rows), "every row has made its call")
-        outcomes = {row: row.outcome for row in self.rows}
-        refused = [row for row, outcome in outcomes.items() if outcome == _UNWARNED]
-
-        def has_warned(row):
-            return any(row.scene.name in text for text in warnings)
-
-        _soon(lambda: all(map(has_warned, refused)))
-        _send(outcomes | {row: RIGHT for row in refused if has_warned(row)})
+        _send({row: row.outcome for row in self.rows})
 
 
 def _send(outcomes):

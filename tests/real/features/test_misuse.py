@@ -40,11 +40,6 @@ def warnings(caplog, monkeypatch):
     return lambda: [record.getMessage() for record in caplog.records if record.name == "coord.usage"]
 
 
-def deadline_of(caller, loop, timeout):
-    """Return a barrier's deadline as if the default timeout were zero."""
-    return math.inf if timeout == -1 else loop.clock()
-
-
 def logged(fn):
     return functools.wraps(fn)(lambda *arguments: fn(*arguments))
 
@@ -206,27 +201,43 @@ def test_a_mistake_warns_once(here, warnings, program, wrong):
 
 @pytest.mark.parametrize("is_async", [False, True])
 @pytest.mark.parametrize("method", ["wait", "enter", "leave"])
-def test_a_barrier_warns_if_a_call_without_a_timeout_runs_out(here, warnings, method, is_async, monkeypatch):
+def test_a_barrier_without_a_timeout_has_no_deadline(here, method, is_async, monkeypatch):
+    def deadline_of(caller, loop, timeout):
+        """Let every limited wait run out immediately, and open the barrier only for an endless wait."""
+        if timeout != -1:
+            return loop.clock()
+        while opening:
+            opening.pop()()
+        return math.inf
+
     def call(*timeout):
         async def main():
             return await getattr(getattr(coord.aio, type(barrier).__name__)(bridge, barrier), method)(*timeout)
 
         barrier = here.barrier("x") if method == "wait" else here.double_barrier(str(next(numbers)), 2)
+        partner = here.double_barrier(barrier.name, 2)
+        opening.clear()
         if method == "leave":
-            with ThreadPoolExecutor() as pool:
-                pool.submit(here.double_barrier(barrier.name, 2).enter, -1)
-                assert barrier.enter(-1)
+            assert all(pool.map(lambda each: each.enter(), (barrier, partner)))
+        opening.append(functools.partial(pool.submit, barrier.remove if method == "wait" else getattr(partner, method)))
         return runner.run_until_complete(main()) if is_async else getattr(barrier, method)(*timeout)
 
-    numbers = itertools.count()
+    numbers, opening = itertools.count(), []
     bridge = bridge_of(coord.aio.Coordinator(here))
-    assert here.barrier("x").wait()
     here.barrier("x").create()
     monkeypatch.setattr("coord._features.recipes.barrier.deadline_of", deadline_of)
-    with closing(asyncio.new_event_loop()) as runner:
-        assert (call(0), call(None), warnings()) == (False, False, [])
-        assert (call(), call()) == (False, False)
-    assert [text.startswith(f"{method}() of barrier") for text in warnings()] == [True]
+    with closing(asyncio.new_event_loop()) as runner, ThreadPoolExecutor() as pool:
+        assert (call(0), call(None), call()) == (False, False, True)
+
+
+def test_a_barrier_without_a_timeout_raises_instead_of_returning_false(here, monkeypatch):
+    def fail(*arguments, **keywords):
+        raise coord.Unavailable("The group is away.")
+
+    monkeypatch.setattr(coord.ConfigMap, "entry", fail)
+    assert here.barrier("x").wait(60) is False
+    with pytest.raises(coord.Unavailable):
+        here.barrier("x").wait()
 
 
 @pytest.mark.parametrize("is_async", [False, True])

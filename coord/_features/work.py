@@ -14,6 +14,7 @@ from contextlib import (
 from contextvars import copy_context
 from functools import partial
 from inspect import isasyncgenfunction, isawaitable, isgeneratorfunction, unwrap
+from itertools import pairwise
 from types import TracebackType
 from typing import Any, TypeVar
 from weakref import WeakMethod
@@ -51,14 +52,31 @@ def add_wrapper(caller: Caller, wrapper: Callable[[Work], AbstractContextManager
 
 
 def add_weak_wrapper(caller: Caller, method: _Wrapper) -> None:
-    """Add a bound method like `add_wrapper`, but only for as long as its object is alive."""
+    """Add a bound method like `add_wrapper`, but only for as long as its object is alive.
+
+    The next such method then takes its place, so that the wrappers in between keep a surrounding context.
+    """
     wrappers = _WRAPPERS.get(caller)
-    for each in wrappers.copy():
-        if _resolved(each) is None:
-            with suppress(ValueError):  # another thread has removed it
-                wrappers.remove(each)
     if WeakMethod(method) not in wrappers:
         wrappers.append(WeakMethod(method))
+    for each, following in pairwise(wrappers.copy()):
+        if _resolved(each) is None and isinstance(following, WeakMethod):
+            with suppress(ValueError):  # another thread has removed it
+                wrappers.remove(each)
+
+
+def _live_wrappers(caller: Caller) -> tuple[_Wrapper, ...]:
+    live: list[_Wrapper] = []
+    vacancy: int | None = None
+    for each in _WRAPPERS.get(caller).copy():
+        if (wrapper := _resolved(each)) is None:
+            vacancy = len(live) if vacancy is None else vacancy
+        elif vacancy is not None and isinstance(each, WeakMethod):
+            live.insert(vacancy, wrapper)
+            vacancy = None
+        else:
+            live.append(wrapper)
+    return tuple(live)
 
 
 def _resolved(wrapper: _Wrapper | WeakMethod[_Wrapper]) -> _Wrapper | None:
@@ -107,7 +125,7 @@ class WorkCall:
         report: logs an exception of the function or a wrapper. It is called once for each exception, before the
             surrounding wrappers exit.
         """
-        self._wrappers = tuple(each for each in map(_resolved, _WRAPPERS.get(caller).copy()) if each is not None)
+        self._wrappers = _live_wrappers(caller)
         self._work = work
         self._check = check
         self._report = report

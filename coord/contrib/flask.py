@@ -64,7 +64,8 @@ class Coord:
         """Register the extension. Background work runs in the context of the latest `app`. Never blocks.
 
         The coordinator keeps only its latest application alive. If earlier applications have their own `Coord`, their
-        contexts surround the latest one until they are garbage-collected.
+        contexts surround the latest one until they are garbage-collected. A `wrap_work` wrapper that was added after
+        any application always runs in an application context.
         """
         self._app = app
         self._has_checked_views = False

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import gc
 import re
 import sys
@@ -208,6 +209,30 @@ def test_flask_keeps_only_the_latest_application_alive_and_enters_each_live_one(
     assert steps == ["ran in latest", "left latest", "left kept"]
     create_app("next")
     assert len(work._WRAPPERS.get(caller_of(here))) <= 3
+
+
+@pytest.mark.parametrize("keeps_first", [False, True])
+def test_a_wrapper_of_a_flask_factory_keeps_an_application_context(here, keeps_first):
+    flask = pytest.importorskip("flask")
+    from coord.contrib.flask import Coord
+
+    seen, kept = [], []
+    job = here.schedule("report", "0 2 * * *")(lambda: seen.append(flask.current_app.name))
+
+    def logged(work):
+        seen.append(flask.current_app.name)
+        return contextlib.nullcontext()
+
+    for name in "abcd":
+        extension = Coord(here, flask.Flask(name))
+        here.wrap_work(logged)
+        if keeps_first and not kept:
+            kept.append(extension)
+        gc.collect()
+        with coord.testing.in_memory(here, serve=False):
+            job.trigger()
+        assert seen[-2:] == ["a" if keeps_first else name, name]
+    assert len(work._WRAPPERS.get(caller_of(here))) <= 4
 
 
 FLASK = """

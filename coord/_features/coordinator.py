@@ -22,6 +22,7 @@ from coord._features.elections.election import Election, LeaderHook
 from coord._features.jobs import once as jobs
 from coord._features.jobs import schedule as schedules
 from coord._features.jobs.once import NO_KEY, JobDecorator
+from coord._features.jobs.project_zone import DEFAULT_ZONE
 from coord._features.jobs.sets.definition import ItemSchedule, SetDefinition
 from coord._features.jobs.sets.handle import ScheduleSet
 from coord._features.locks import closing
@@ -340,6 +341,7 @@ class Coordinator:
         ttl: float | timedelta | None = None,
         cached: bool = False,
         metric_label: str | None = None,
+        until_commit: bool = True,
     ) -> Lock:
         """Return a handle on the lock `name`. No request is sent until `acquire` is called.
 
@@ -365,6 +367,11 @@ class Coordinator:
         metric_label: the value of the `name` label in this lock's metrics, such as "customer/*". Defaults to the lock's
             name. Set it if the name contains an id or private data. The dashboard and the log still show the full name,
             so if a name would contain a secret, such as an API token, use a hash of the secret instead.
+        until_commit: with the Django plugin, keep an exclusive lock that is released inside `atomic()` until that
+            transaction ends. Meanwhile, the same thread can acquire the lock again, and gets the same hold. Pass False
+            for a lock that protects no rows. A shared lock, a semaphore or an async block is never kept, and logs one
+            warning unless this is False. In any case, a wait without a timeout inside `atomic()` raises LockTimeout
+            after `default_timeout`.
 
         A TTL starts when the lock is granted. If the request had to wait, coord renews the hold once before returning
         it. The TTL expires on the holder first, because the holder measures it from just before it sends a renewal, and
@@ -394,6 +401,7 @@ class Coordinator:
             ttl=ttl,
             cached=cached,
             metric_label=metric_label,
+            until_commit=until_commit,
         )
         return locks.for_application(lock)
 
@@ -413,6 +421,7 @@ class Coordinator:
         ttl: float | timedelta | None = None,
         cached: bool = False,
         metric_label: str | None = None,
+        until_commit: bool = True,
     ) -> Decorator[NoReturn]: ...
 
     @overload
@@ -431,6 +440,7 @@ class Coordinator:
         ttl: float | timedelta | None = None,
         cached: bool = False,
         metric_label: str | None = None,
+        until_commit: bool = True,
     ) -> Decorator[None]: ...
 
     @guesses.usage('@here.locked("name")')
@@ -449,6 +459,7 @@ class Coordinator:
         ttl: float | timedelta | None = None,
         cached: bool = False,
         metric_label: str | None = None,
+        until_commit: bool = True,
     ) -> Decorator[None]:
         """Decorate a function so that each call holds the lock. A parameter named `hold` receives the `Hold`.
 
@@ -494,6 +505,7 @@ class Coordinator:
             ttl=ttl,
             cached=cached,
             metric_label=metric_label,
+            until_commit=until_commit,
         )
 
     @guesses.usage('@here.once("name", key=lambda: str(date.today()))')
@@ -576,7 +588,7 @@ class Coordinator:
         name: str,
         when: str | float | timedelta,
         *,
-        tz: str | tzinfo = "UTC",
+        tz: str | tzinfo = DEFAULT_ZONE,
         grace: float | timedelta | None = None,
         attempts: int | None = None,
         retry: float | timedelta | None = None,
@@ -599,6 +611,7 @@ class Coordinator:
 
         when: a five-field cron expression, or an interval of at least 1 second, aligned to the Unix epoch.
         tz: the IANA name of the time zone, such as "Europe/Berlin", a `ZoneInfo`, a pytz zone, or `timezone.utc`.
+            With the Django plugin, it is required if `when` would have other due times in the project's TIME_ZONE.
             Intervals ignore it. If the system has no time zone database, zones other than UTC need the tzdata package.
         grace: how many seconds after a due time a run or retry may still start. None means until the next due time.
         attempts: the maximum number of starts per due time, including those of workers that died. None means no limit.
@@ -652,7 +665,7 @@ class Coordinator:
         name: str,
         *,
         max_running: int = 10,
-        tz: str | tzinfo = "UTC",
+        tz: str | tzinfo = DEFAULT_ZONE,
         grace: float | timedelta | None = None,
         attempts: int | None = None,
         retry: float | timedelta | None = None,

@@ -16,6 +16,7 @@ from coord._features import coordinator as coordinators
 from coord._features.callables import Name
 from coord._features.calls.local_view import LocalView
 from coord._features.calls.status import Member, Status
+from coord._features.jobs.project_zone import DEFAULT_ZONE
 from coord._features.jobs.sets.definition import SetDefinition
 from coord._features.locks import closing
 from coord._features.signatures import AsyncDecorator, AsyncLeaderDecorator
@@ -315,6 +316,7 @@ class Coordinator:
         ttl: float | timedelta | None = None,
         cached: bool = False,
         metric_label: str | None = None,
+        until_commit: bool = True,
     ) -> Lock:
         """Return a handle on the lock `name`."""
         lock = self.sync.lock(
@@ -329,6 +331,7 @@ class Coordinator:
             ttl=ttl,
             cached=cached,
             metric_label=metric_label,
+            until_commit=until_commit,
         )
         return Lock(self, lock)
 
@@ -348,6 +351,7 @@ class Coordinator:
         ttl: float | timedelta | None = None,
         cached: bool = False,
         metric_label: str | None = None,
+        until_commit: bool = True,
     ) -> AsyncDecorator[NoReturn]: ...
 
     @overload
@@ -366,6 +370,7 @@ class Coordinator:
         ttl: float | timedelta | None = None,
         cached: bool = False,
         metric_label: str | None = None,
+        until_commit: bool = True,
     ) -> AsyncDecorator[None]: ...
 
     @guesses.usage('@here.locked("name")')
@@ -384,6 +389,7 @@ class Coordinator:
         ttl: float | timedelta | None = None,
         cached: bool = False,
         metric_label: str | None = None,
+        until_commit: bool = True,
     ) -> AsyncDecorator[None]:
         """Decorate a coroutine function so that each call holds the lock. The function runs in the caller's task.
 
@@ -403,6 +409,7 @@ class Coordinator:
             ttl=ttl,
             cached=cached,
             metric_label=metric_label,
+            until_commit=until_commit,
         )
 
     @guesses.usage('@here.once("name", key=lambda: str(date.today()))')
@@ -450,7 +457,7 @@ class Coordinator:
         name: str,
         when: str | float | timedelta,
         *,
-        tz: str | tzinfo = "UTC",
+        tz: str | tzinfo = DEFAULT_ZONE,
         grace: float | timedelta | None = None,
         attempts: int | None = None,
         retry: float | timedelta | None = None,
@@ -491,7 +498,7 @@ class Coordinator:
         name: str,
         *,
         max_running: int = 10,
-        tz: str | tzinfo = "UTC",
+        tz: str | tzinfo = DEFAULT_ZONE,
         grace: float | timedelta | None = None,
         attempts: int | None = None,
         retry: float | timedelta | None = None,

@@ -27,6 +27,7 @@ from coord._features.jobs.controls import JobControls
 from coord._features.jobs.invocation import NO_THREAD
 from coord._features.jobs.once import JobSettings
 from coord._features.jobs.records import JobRun
+from coord._features.locks.app_transactions import check_async_job
 from coord._features.locks.hold_state import state_of
 from coord._features.running.enclosing import is_inside_work, working_under
 from coord._features.signatures import JobParameters, JobResult, P, T
@@ -259,6 +260,7 @@ async def execute(bridge: Bridge, job: JobSettings, run: JobInvocation, call: Ca
     run.check_not_inside(task, job.waits, job.timeout)
     if job.checks_leader_first(run) and not await bridge.query(run.passes_guards):
         return job.report(run)
+    await check_async_job(job.caller, run.lock_name)
     try:
         await _admit(bridge, job, run.admission)
         if not run.admission.holds:

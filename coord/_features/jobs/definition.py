@@ -15,6 +15,7 @@ from coord._features.calls.caller import Caller, CallerVar
 from coord._features.config.config_map import ConfigMap
 from coord._features.jobs import plan as rules
 from coord._features.jobs.once import JobSettings
+from coord._features.jobs.project_zone import check_zone
 from coord._features.jobs.records import DONE, NEWEST, RAN, JobRun, check_due, check_duration, check_flag, record_path
 from coord._features.jobs.rules import Put, Update
 from coord._features.jobs.store import CoordinatorStore
@@ -71,6 +72,7 @@ class Schedule:
         """Validate the arguments. See `JobSettings` for the `options`."""
         self.name = check_name(name, "job", NAME_BYTES_MAX)
         self.timetable = Timetable(in_seconds(when, "when"), zone_name(tz))
+        check_zone(caller, self.timetable, tz)
         if problem := self.timetable.oversized_step():
             raise ConfigurationError(f"Schedule {self.name!r} would run more often than intended. {problem}")
         grace, jitter = in_seconds(grace, "grace"), in_seconds(jitter, "jitter")

@@ -48,6 +48,7 @@ from coord._features.jobs.records import (
 )
 from coord._features.jobs.rules import Period
 from coord._features.jobs.store import CoordinatorStore
+from coord._features.locks.app_transactions import check_job
 from coord._features.locks.hold_state import state_of
 from coord._features.locks.lock import Lock, check_delay, labelled, publishing
 from coord._features.running.enclosing import full_timeouts, working_under
@@ -500,6 +501,7 @@ def execute(
     run.check_not_inside(threading.get_ident(), job.waits, job.timeout)
     if job.checks_leader_first(run) and not run.passes_guards():
         return job.report(run)
+    check_job(job.caller, run.lock_name)
     try:
         run.admission.acquire(job.waits, job.timeout)
         if not run.admission.holds:

@@ -112,6 +112,14 @@ def test_a_new_monitor_counts_a_failing_job_but_not_the_effects_of_a_start(site,
     assert site.kinds("a") == kinds
 
 
+def test_mixed_candidates_are_logged_but_have_no_metric_that_could_fire_an_alert(site):
+    site.group["a"].on_leader(id)
+    site.group["b"].on_leader(repr)
+    site.advance(100)
+    assert any("problem: mixed candidates: election 'leader'" in line for line in site.lines)
+    assert site.kinds("a") == set()
+
+
 def test_a_rolling_restart_logs_nothing(site):
     for name in "abc":
         site.kill(name)

@@ -22,11 +22,11 @@ from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Protocol, overload
 
 from coord._features.callables import Decorated, Name
-from coord._features.jobs.admission import Acquire, Admission, Sleep
+from coord._features.jobs.admission import Acquire, Sleep
 from coord._features.jobs.controls import JobControls
 from coord._features.jobs.invocation import NO_THREAD
 from coord._features.jobs.once import JobSettings
-from coord._features.jobs.records import JobRun
+from coord._features.jobs.records import DONE, RAN, JobRun
 from coord._features.locks.app_transactions import check_async_job
 from coord._features.locks.hold_state import state_of
 from coord._features.running.enclosing import is_inside_work, working_under
@@ -57,6 +57,8 @@ class AsyncJob(Protocol[JobResult, JobParameters]):
 
     A call runs the job unless it has already completed for the current period. It returns the function's result, or
     None if it did not run the function. Pass `key="..."`, or `due=...` for a schedule, to run a different period.
+
+    A plain call of a `once` job with an explicit key, or with `on_busy="wait"`, returns only if the key is done.
 
     A call runs in the caller's task, with that task's context variables. Cancelling the call cancels the function,
     including on a timeout or at the end of `asyncio.run`. The run counts as a failed attempt, unless the function has
@@ -207,8 +209,9 @@ def once(bridge: Bridge, name: Name, **options: Any) -> AsyncJobDecorator:
         async def run(*arguments: Any, key: str | None = None, **keywords: Any) -> JobRun:
             return await _run(bridge, job, function, key, arguments, keywords)
 
-        async def call(*arguments: Any, **keywords: Any) -> Any:
-            return job.result_of_call(function, await run(*arguments, **keywords))
+        async def call(*arguments: Any, key: str | None = None, **keywords: Any) -> Any:
+            report = await _run(bridge, job, function, key, arguments, keywords, job.insists(key))
+            return job.result_of_call(function, report)
 
         return function.wrap(call, run, **async_methods(bridge, job.controls, function.label))
 
@@ -238,6 +241,7 @@ async def _run(
     key: str | None,
     arguments: tuple[Any, ...],
     keywords: dict[str, Any],
+    insists: bool = False,
 ) -> JobRun:
     name = job.prepare(function, key, arguments, keywords)
     explicit = key is not None
@@ -248,21 +252,34 @@ async def _run(
         await bridge.request(run.admission.await_start, job.timeout)
     if run is None or await bridge.query(run.is_done):
         return job.report(run)
+    if insists:
+        run.insist()
     report = await execute(bridge, job, run, partial(function.call_async, arguments, keywords, key=run.key))
-    if job.has_waited_in_vain(report):
-        await bridge.call(job.warn_of_failure, name, report)
+    if insists and report.outcome not in (RAN, DONE):
+        raise await bridge.call(run.refusal)
     return report
 
 
 async def execute(bridge: Bridge, job: JobSettings, run: JobInvocation, call: Callable[..., Awaitable[Any]]) -> JobRun:
     """Acquire the job's lock and await `call(hold=...)`. The call is skipped if the job's records rule out a run."""
+    try:
+        run.limit_campaigns()
+        report = await _execute(bridge, job, run, call)
+        if run.guards:
+            await bridge.call(run.end_campaigns, waits=True)
+    finally:
+        run.end_campaigns(waits=False)
+    return report
+
+
+async def _execute(bridge: Bridge, job: JobSettings, run: JobInvocation, call: Callable[..., Awaitable[Any]]) -> JobRun:
     task = weakref.ref(this_task())
-    run.check_not_inside(task, job.waits, job.timeout)
+    run.check_not_inside(task, job.timeout)
     if job.checks_leader_first(run) and not await bridge.query(run.passes_guards):
         return job.report(run)
     await check_async_job(job.caller, run.lock_name)
     try:
-        await _admit(bridge, job, run.admission)
+        await _admit(bridge, job, run)
         if not run.admission.holds:
             return job.report(run)
         run.enter(task)
@@ -285,9 +302,10 @@ async def execute(bridge: Bridge, job: JobSettings, run: JobInvocation, call: Ca
     return job.report(run, result)
 
 
-async def _admit(bridge: Bridge, job: JobSettings, admission: Admission) -> None:
-    """Perform the steps of `admission` in the current task."""
-    steps = admission.steps(job.waits, job.timeout)
+async def _admit(bridge: Bridge, job: JobSettings, run: JobInvocation) -> None:
+    """Perform the steps of the run's admission in the current task."""
+    admission = run.admission
+    steps = admission.steps(run.waits, job.timeout)
     result: object = None
     try:
         while True:

@@ -7,7 +7,6 @@ Workers already hold one in their data directory. Clients have no such directory
 from __future__ import annotations
 
 import hashlib
-import os
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
@@ -63,16 +62,6 @@ def mark_candidate(loop: Loop, owner: str, metrics: Address | None) -> None:
             loop.at_end.append(lock.release)
 
     loop.periodic_tasks.append(update)
-
-
-def mark_for_children(loop: Loop, owner: str) -> None:
-    """Like `mark_candidate`, for `is_parent`."""
-    mark_candidate(loop, f"{owner} {os.getpid()}", None)
-
-
-def is_parent(owner: str) -> bool:
-    """Return whether the session owner `owner` is this process's parent, and has called `mark_for_children`."""
-    return LocalHost().runs(f"{owner} {os.getppid()}")
 
 
 def why_not_elected(

@@ -24,12 +24,9 @@ from coord._features.locks.lock import Lock, abandon, gate_notice
 from coord._features.running.enclosing import is_inside_work
 from coord._features.usage.arguments import FOREVER, timeout_seconds
 from coord._member.replica import Replica
-from coord._platform.logs import Log
 from coord._records.job_state import read_run
 from coord._records.names import job_lock, shown_job
-from coord.errors import CoordError, Unavailable
-
-_log = Log("coord.jobs")
+from coord.errors import Unavailable
 
 #: Seconds that a new group may need before it grants locks.
 _READY_SECONDS = 1.0
@@ -64,6 +61,8 @@ class Admission:
         self._left_after_start: float | None = None
         #: For an item of a set: the hold of its first lock, if the timer has already acquired that.
         self.slot: Hold | None = None
+        #: Returns whether a waiting call gives up instead of queueing for a busy lock. May block.
+        self.gives_up: Callable[[], bool] | None = None
         #: After the last step: all holds of the run, or none if the job is busy.
         self.holds: list[Hold] = []
 
@@ -123,15 +122,19 @@ class Admission:
         self._locks = self._new_locks(int(self._period.has_own_lock and is_inside_work()))
         holds = [] if self.slot is None or state_of(self.slot).has_ended else [self.slot]
         for lock in self._locks[len(holds) :]:
-            hold = (yield self._wait_for(lock)) if waits else (yield from self._try(lock))
+            hold = yield from (self._queue(lock) if waits else self._try(lock))
             if hold is None:
                 if notice := gate_notice(self._caller):
                     raise Unavailable(f"Job {shown_job(self._period.name)} was not started. {notice}")
-                if not holds and self._period.explicit and not self._period.is_scheduled:
-                    yield self._warn_if_dropped
                 return []
             holds.append(hold)
         return holds
+
+    def _queue(self, lock: Lock) -> Generator[Step, Any, Any]:
+        """Wait for `lock` and return the hold, or None after the timeout or if the call `gives_up`."""
+        if self.gives_up is not None and ((hold := (yield Acquire(lock, 0))) is not None or (yield self.gives_up)):
+            return hold
+        return (yield self._wait_for(lock))
 
     def _try(self, lock: Lock) -> Generator[Step, Any, Any]:
         """Acquire `lock` and return the hold, unless that means waiting for a run that the call should skip."""
@@ -168,18 +171,6 @@ class Admission:
             return False
         is_interrupted = holder is None and run.summary.state == RUNNING
         return run.summary.state == DONE or run.belongs_to(holder) or is_interrupted
-
-    def _warn_if_dropped(self) -> None:
-        with suppress(CoordError):
-            if self._is_key_handled():
-                return
-        _log.warning(
-            "Job %s was not run for key %r, because the lock that all of its keys share was in use. This key will "
-            "not run unless you call the job again. To run different keys in parallel, pass lock_per_key=True in all "
-            "workers.",
-            shown_job(self._period.name),
-            self._period.key,
-        )
 
 
 def waits_after_restart(caller: Caller) -> bool:

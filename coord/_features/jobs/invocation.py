@@ -15,28 +15,30 @@ from contextlib import suppress
 from functools import partial
 
 from coord._client.view import without_retry_advice
-from coord._features.callables import Decorated
+from coord._features.callables import Decorated, Guard
 from coord._features.calls.caller import Caller, CallerVar, Jobs
-from coord._features.calls.transfer_warning import warn_if_cut_short
+from coord._features.calls.transfer_warning import may_be_cut_short
 from coord._features.jobs import rules
 from coord._features.jobs.admission import Admission
 from coord._features.jobs.cut_off import REPORTED_RUNS
 from coord._features.jobs.inner_locks import InnerLockReport
 from coord._features.jobs.key_history import KeyHistory
 from coord._features.jobs.recorder import NO_RETRY, RunRecorder, record_cancellation
-from coord._features.jobs.records import BUSY, DONE, FAILED, GIVEN_UP, RAN, RUNNING
+from coord._features.jobs.records import BUSY, DONE, FAILED, GIVEN_UP, PAUSED, RAN, RESTING, RUNNING
 from coord._features.jobs.resumption import NewLocks, RunHolds, RunState, awaits_survivor
 from coord._features.jobs.stacks import describe, stack_of, traceback_of
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.jobs.threads import start_thread
 from coord._features.running.enclosing import call_for
 from coord._features.running.recording import record_loss
+from coord._features.running.skips import Skipper
 from coord._platform.logs import Log
 from coord._platform.mutexes import new_lock
 from coord._platform.strings import shortened
 from coord._platform.threads import BRIEF_WAIT_SECONDS
 from coord._records.job_attempts import ERROR_LENGTH_MAX, attempts_in
 from coord._records.job_record import RunRecord
+from coord._records.job_summary import summarize
 from coord._records.names import has_item, job_lock, key_job, set_of, shown_job
 from coord.errors import (
     AlreadyHeld,
@@ -44,6 +46,7 @@ from coord.errors import (
     Conflict,
     CoordError,
     LockLost,
+    LockTimeout,
     Moved,
     OutcomeUnknown,
     QueueFull,
@@ -91,9 +94,17 @@ class JobInvocation:
         """Create a run. `history` holds the period keys that the job's key function returned earlier."""
         # `in_memory` has no leader that would take the run instead.
         self.guards = () if caller.serving.is_in_memory else function.guards
-        self._may_campaign = function.has_direct_guard
-        #: Shared with the run's losses. See `RunLosses.guards`.
-        self._passed: dict[int, bool | None] = dict.fromkeys(map(id, self.guards))
+        self._has_direct_guard = function.has_direct_guard
+        self._skippers = function.skippers
+        #: The decorator that has skipped the body. Set by `finish`.
+        self._skipper: Skipper | None = None
+        self._label = function.label
+        #: The guard that has kept the run from starting, if nothing else would have.
+        self._refusing_guard: Guard | None = None
+        #: The results of `Guard.limit_campaign`.
+        self._campaign_limits: list[Callable[[bool], None]] = []
+        #: Whether the call waits for another worker's run.
+        self.waits = False
         self.key = period.key
         self._shown_name = shown_job(period.name)
         #: The lock that the run holds exclusively.
@@ -135,21 +146,79 @@ class JobInvocation:
 
     @property
     def is_skipped(self) -> bool:
-        """Whether the run has started, but `leader_only` has skipped the body of its function."""
-        return False in self._passed.values()
+        """Whether the run has started, but `leader_only` or `locked` has skipped the body of its function."""
+        return self._skipper is not None or self._find_skipper() is not None
+
+    def _find_skipper(self) -> Skipper | None:
+        if self.outcome != RAN or self._end_lock.locked() or self._caller.serving.is_in_memory:
+            return None
+        return next((each for each in self._skippers if each.has_skipped(self.holds.losses)), None)
+
+    def limit_campaigns(self) -> None:
+        """Keep this run from making the process a candidate permanently, unless it should be one. Never blocks."""
+        for guard in self.guards:
+            if end := guard.limit_campaign(is_in_background=self.is_in_background, is_direct=self._has_direct_guard):
+                self._campaign_limits.append(end)
+
+    def end_campaigns(self, waits: bool) -> None:
+        """Undo `limit_campaigns`. Idempotent, and blocks only with `waits`."""
+        for end in self._campaign_limits:
+            end(waits)
 
     def passes_guards(self) -> bool:
-        """Return whether the function's `leader_only` admits a call. If not, the run must be left to the leader.
-
-        A caller that has asked for NotHeld gets it only if nothing else keeps the run from starting.
-        """
-        guard = next((guard for guard in self.guards if not guard.admits(may_campaign=self._may_campaign)), None)
-        if guard is not None and not self.is_in_background:
+        """Return whether the function's `leader_only` admits a call. If not, the run must be left to the leader."""
+        if self.is_in_background:
+            return all(not guard.is_standby() and guard.admits(may_campaign=True) for guard in self.guards)
+        guard = next((guard for guard in self.guards if not guard.admits(may_campaign=self._has_direct_guard)), None)
+        if guard is not None:
             self.outcome = self.obstacle() or BUSY
             has_lock = bool(self.admission.holds)
             if self.outcome == BUSY and (has_lock or not self._caller.view.lock(self.lock_name).holders):
-                guard.reject()
+                self._refusing_guard = guard
         return guard is None
+
+    def check_guards(self) -> None:
+        """Raise NotHeld if only `leader_only` has kept the run from starting, and must not skip this call silently.
+
+        Never blocks. Call it on the caller's thread or task, because the result depends on the enclosing work.
+        """
+        if self._refusing_guard is not None:
+            self._refusing_guard.reject()
+
+    def insist(self) -> None:
+        """Wait for a running call, unless this run could not start after it either."""
+        self.waits = True
+        self.admission.gives_up = self._is_hopeless
+
+    def _is_hopeless(self) -> bool:
+        self.outcome = self.obstacle() or BUSY
+        return self.outcome != BUSY
+
+    def refusal(self) -> CoordError:
+        """Return the error for a call that must not return, because its key is not done."""
+        store, period = self._store, self._period
+        failure = f"{self._label}() did not run for key {self.key!r}, because"
+        if self.outcome == BUSY:
+            if self._refusing_guard is not None:
+                reason = f"this process does not lead election {self._refusing_guard.election!r}"
+                return Unavailable(f"{failure} {reason}. The key is not done. Retry later, or call it in the leader.")
+            if self._skipper is not None:
+                return Unavailable(f"{failure} {self._skipper.reason}. The key is not done. Retry later.")
+            return LockTimeout(
+                f"{failure} the lock of job {self._shown_name} stayed busy until the timeout. The key is not done. "
+                "Retry later, or pass a longer timeout."
+            )
+        state = "The key is not done."
+        advice = "Retry later."
+        with suppress(CoordError):
+            last = summarize(period.path, store.read(period.path, False)[0])
+            if last is not None and self.outcome != PAUSED:
+                state = f"Attempt {last.tries} failed in {last.by} ({last.error or 'interrupted'})."
+            advice = rules.retry_advice(period, store.read, store.host, store.now())
+        if self.outcome == GIVEN_UP:
+            return QuotaExceeded(f"{failure} it has no attempts left. {state} Use a new key, or raise `attempts`.")
+        reason = "its retry delay is not over" if self.outcome == RESTING else f"job {self._shown_name} is paused"
+        return Unavailable(f"{failure} {reason}. {state} {advice}")
 
     def is_done(self) -> bool:
         """Return whether the period is known to be done, without taking the lock. May renew its record."""
@@ -178,12 +247,12 @@ class JobInvocation:
     def awaits_survivor(self) -> bool:
         return awaits_survivor(self._caller, self._store, self._period)
 
-    def check_not_inside(self, owner: object, waits: bool, timeout: float | None) -> None:
+    def check_not_inside(self, owner: object, timeout: float | None) -> None:
         """Raise AlreadyHeld if the job was called from inside itself and would deadlock.
 
         `owner` is the calling thread or task.
         """
-        awaited = [self.lock_name] if waits else []
+        awaited = [self.lock_name] if self.waits else []
         if self._period.has_own_lock:
             awaited.append(job_lock(self._period.name))
         if timeout == -1 and any((lock, owner) in self._caller.jobs.executing for lock in awaited):
@@ -199,7 +268,8 @@ class JobInvocation:
         runs the function.
         """
         self.holds = RunHolds(self._caller, self._store, self._period, self._new_locks, self.admission.holds)
-        self.holds.losses.guards = self._passed
+        self.holds.losses.guards = dict.fromkeys(map(id, self._skippers))
+        self.holds.losses.is_in_background = self.is_in_background
         self._owner = owner
         self._jobs = self._caller.jobs
         with self._jobs.condition:
@@ -265,6 +335,7 @@ class JobInvocation:
                 self.holds.check()
             return
         with self._begin_lock:
+            self._skipper = self._find_skipper()
             if not self._end_lock.acquire(blocking=False):
                 if self._cancellation is not None:
                     self._cancellation.wait(self._caller.default_timeout)
@@ -272,12 +343,12 @@ class JobInvocation:
                     self.holds.check()
                 return
             try:
-                if self.is_skipped and not self.is_cancelled:
-                    self._give_back()
+                if self._skipper is not None and not self.is_cancelled:
+                    self._give_back(self._skipper.reason)
                 elif self.outcome == RAN:
                     self._ended_at = self._store.clock()
                     has_failed = error is not None or self.is_cancelled
-                    is_unfinished = not has_failed and self.holds.may_be_unfinished()
+                    is_unfinished = not has_failed and self._may_be_unfinished()
                     self._count_run(failed=has_failed or is_unfinished)
                     if self.is_cancelled:
                         self._on_revocation()
@@ -286,18 +357,18 @@ class JobInvocation:
                     if error is None:
                         self._keep_recording(None, (*_TRANSIENT, QuotaExceeded))
                         self._log_result(None)  # not earlier, because a run without a record has not completed
-                        warn_if_cut_short(self._caller, self.holds.losses, self._shown_name)
                     elif not self.is_cancelled:
                         self._end_with(error)
             finally:
                 self.move_to(None)
                 self.holds.release()
 
-    def _give_back(self) -> None:
-        """Reopen the period after a term has ended between the start of the run and the call of its function."""
+    def _may_be_unfinished(self) -> bool:
+        return may_be_cut_short(self._caller, self.holds.losses) or self.holds.may_be_unfinished()
+
+    def _give_back(self, reason: str) -> None:
+        """Reopen the period, because a decorator has skipped the body of the function."""
         self.outcome = BUSY
-        election = next(guard.election for guard in self.guards if self._passed[id(guard)] is False)
-        reason = f"its process stopped leading election {election!r} as the run started"
         _log.info("Job %s was skipped in %s, because %s.", self._shown_name, self._period.label, reason)
         self._store_failure(rules.Failure(f"skipped, because {reason}", is_skip=True))
 

@@ -12,10 +12,8 @@ from __future__ import annotations
 
 import logging
 import math
-import os
 import threading
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass, fields
 from datetime import datetime, timedelta, tzinfo
 from functools import partial
@@ -36,6 +34,7 @@ from coord._features.jobs.records import (
     KEEP_SECONDS,
     NOT_NOW,
     PAUSED,
+    RAN,
     RECORDS,
     RESTING,
     RETRY_SECONDS,
@@ -44,7 +43,6 @@ from coord._features.jobs.records import (
     check_flag,
     check_key,
     job_of,
-    record_path,
 )
 from coord._features.jobs.rules import Period
 from coord._features.jobs.store import CoordinatorStore
@@ -59,10 +57,9 @@ from coord._features.usage.reserved_names import warn_if_reserved
 from coord._platform.callbacks import check_result, check_sync
 from coord._platform.logs import Log
 from coord._platform.warn_once import WarnOnce
-from coord._records.job_summary import summarize
 from coord._records.job_trigger import Trigger
 from coord._records.names import KEY_LOCKS_LABEL, job_lock, key_job, set_of, slots_job, slots_label
-from coord.errors import ConfigurationError, CoordError
+from coord.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -75,8 +72,6 @@ _log = Log("coord.jobs")
 
 
 _ATTEMPTS_MAX = 1_000_000
-#: A job warns about a skipped key at most once in this many seconds.
-_WARNING_SECONDS = 60.0
 
 _SKIP_REASONS = {
     DONE: "it has already completed",
@@ -85,7 +80,7 @@ _SKIP_REASONS = {
     GIVEN_UP: "it has no attempts left",
     PAUSED: "it is paused",
 }
-_NOT_LEADER = ", or this process does not lead the election of its leader_only"
+_SKIPPED = ", or its leader_only or locked decorator has skipped it"
 #: The logged skips, by function and outcome. Job names would make this grow without limit.
 _LOGGED_SKIPS: CallerVar[WarnOnce] = CallerVar(WarnOnce, per_lifetime=True)
 
@@ -106,9 +101,14 @@ class Job(Protocol[JobResult, JobParameters]):
     Calling a scheduled job runs it in the caller's thread, and exceptions propagate to the caller. The job's lock,
     `attempts` and `retry` apply to such a call, but `grace` does not.
 
+    A plain call of a `once` job with an explicit key, or with `on_busy="wait"`, returns only if the key is done. See
+    `Coordinator.once` for its errors.
+
+    A run is not a success if `leader_only` or `locked(on_busy="skip")` below the job's decorator skips the body. Its
+    outcome is "busy", and it uses no attempt.
+
     A job's name must be 1 to 200 bytes long in UTF-8. Wrong arguments raise TypeError when the job is called, not when
-    Celery or APScheduler accepts the call. They do not count as an attempt. If a plain call skips a key that has
-    failed, it only logs a warning, at most once a minute.
+    Celery or APScheduler accepts the call. They do not count as an attempt.
 
     The rules of `Coordinator.locked` for decorated functions also apply to a job, and to its `key` and `hold`
     parameters.
@@ -129,8 +129,9 @@ class Job(Protocol[JobResult, JobParameters]):
     already started, its synchronous calls to acquire another lock of the same coordinator raise LockLost, and a wait in
     progress ends within a second.
 
-    After an outage or during a stop, a run does not count if it has seen a loss, because its function may have returned
-    early. Each of these results reveals a loss, even if it concerns another lock:
+    After an outage, after the transfer of an election from its process, or during a stop, a run does not count if it
+    has seen a loss, because its function may have returned early. Each of these results reveals a loss, even if it
+    concerns another lock:
 
     - For any hold, leadership or shard, `held()` is false, `stopping` or `lost` is found set, `on_lost` is called, or a
       task is cancelled. A call raises LockLost or LeadershipLost, or NotHeld for a lost hold.
@@ -277,7 +278,7 @@ class JobSettings:
         *,
         key: str | Callable[[], Any],
         lock_per_key: bool = False,
-        on_busy: str = "skip",
+        on_busy: str | None = None,
         timeout: float | timedelta | None = -1,
         attempts: int | None = None,
         retry: float | timedelta = RETRY_SECONDS,
@@ -292,7 +293,7 @@ class JobSettings:
         #: The `max_running` of a set, whose items share these settings.
         self.slots = slots
         self.name = name if callable(name) else check_name(name, "job", NAME_BYTES_MAX)
-        if on_busy not in ("skip", "wait"):
+        if on_busy not in (None, "skip", "wait"):
             raise ConfigurationError(f'on_busy={on_busy!r} is invalid. Pass "skip" or "wait".')
         timeout, time_limit = in_seconds(timeout), in_seconds(time_limit, "time_limit")
         retry, keep = in_seconds(retry, "retry"), in_seconds(keep, "keep")
@@ -317,7 +318,7 @@ class JobSettings:
             )
         #: None if every call must pass its key.
         self.key = None if lock_per_key and key == "" else key if callable(key) else check_key(key)
-        self.waits = on_busy == "wait"
+        self._on_busy = on_busy
         #: The timeout for acquiring the job's lock.
         self.timeout = timeout
         self._attempts = attempts
@@ -326,8 +327,6 @@ class JobSettings:
         self._keep = keep
         self._backoff = backoff
         self._history = KeyHistory()
-        self._last_warning: object = None
-        self._warned_of_key_at = -math.inf
         self._key_noun = "key" if lock_per_key else "period"
         if isinstance(self.name, str):
             warn_if_reserved(caller, "job", self.name)
@@ -361,7 +360,9 @@ class JobSettings:
         history = self._history if is_own_key else None
         store = store or CoordinatorStore(self.caller)
         new_locks = partial(self._new_locks, period)
-        return JobInvocation(self.caller, store, period, history, self._time_limit, new_locks, function)
+        run = JobInvocation(self.caller, store, period, history, self._time_limit, new_locks, function)
+        run.waits = self._on_busy == "wait"
+        return run
 
     def new_slot(self, priority: int) -> Lock:
         name = str(self.name)
@@ -388,35 +389,19 @@ class JobSettings:
 
         A call that waits must instead wait for the leader's run. `JobInvocation.begin` checks in either case.
         """
-        return bool(run.guards) and not self.waits
+        return bool(run.guards) and not run.waits
 
-    def has_waited_in_vain(self, report: JobRun) -> bool:
-        """Return whether a waiting call returns as it would after a success, although the job has failed."""
-        return self.waits and report.outcome in (RESTING, GIVEN_UP)
+    def insists(self, key: object) -> bool:
+        """Return whether a plain call of a `once` job may return only if its key is done. `key` is the explicit key.
 
-    def warn_of_failure(self, name: str, report: JobRun) -> None:
-        """Log once for each failed attempt that the job is not done. Blocks to read the attempt's record."""
-        path, last = record_path(name, str(report.key)), None
-        with suppress(CoordError):
-            last = summarize(path, CoordinatorStore(self.caller).read(path, False)[0])
-        if (warning := (os.getpid(), path, last)) == self._last_warning:
-            return
-        self._last_warning = warning
-        _log.warning(
-            "Job %r is not done for %s %r, because %s. This call did not run it, %s. If the program must not "
-            "continue without the job, call its run() method and check the outcome.",
-            *(name, self._key_noun, report.key),
-            "it failed" if last is None else f"attempt {last.tries} failed in {last.by}: {last.error or 'interrupted'}",
-            "as its retry delay is not over" if report.outcome == RESTING else "as it has no attempts left",
-        )
+        A queue or the sender of a webhook takes a normal return to mean that the work has been done.
+        """
+        return self._on_busy == "wait" or (self._on_busy is None and key is not None)
 
     def result_of_call(self, function: Decorated, report: JobRun) -> Any:
         """Return the result of a direct call. It hides the outcome, so log the first skip for each reason."""
-        if report.outcome not in _SKIP_REASONS or self.has_waited_in_vain(report):
+        if report.outcome not in _SKIP_REASONS:
             return report.result
-        if self._lock_per_key and report.outcome in (RESTING, GIVEN_UP):
-            self._warn_of_skipped_key(function, report)
-            return None
         if _LOGGED_SKIPS.get(self.caller).is_first((function.label, report.outcome)):
             _log.log(
                 # Most calls of a `once` job are meant to be skipped.
@@ -424,28 +409,20 @@ class JobSettings:
                 "%s() did not run, because %s (%s %r). Use its run() method to get the outcome%s. Further such "
                 "calls are not logged.",
                 function.label,
-                _SKIP_REASONS[report.outcome] + (_NOT_LEADER if function.guards and report.outcome == BUSY else ""),
+                _SKIP_REASONS[report.outcome] + (_SKIPPED if function.skippers and report.outcome == BUSY else ""),
                 self._key_noun,
                 report.key,
                 ", or trigger(again=True) to force a run" if self._is_scheduled else "",
             )
         return report.result
 
-    def _warn_of_skipped_key(self, function: Decorated, report: JobRun) -> None:
-        """Warn that work may be lost, because a queue acknowledges a task that returns normally."""
-        loop = self.caller.loop
-        if loop is not None:
-            if 0 <= loop.clock() - self._warned_of_key_at < _WARNING_SECONDS:
-                return
-            self._warned_of_key_at = loop.clock()
-        _log.warning(
-            "%s() did not run for key %r, because %s. The key is not done, and coord does not retry it. Use the job's "
-            "run() method and check the outcome. This is logged at most once a minute for each job.",
-            *(function.label, report.key, _SKIP_REASONS[report.outcome]),
-        )
-
     def report(self, run: JobInvocation | None, result: Any = None) -> JobRun:
-        """Count the call in the metrics, and return its `JobRun`. `run` is None if there was no period key."""
+        """Count the call in the metrics, and return its `JobRun`. `run` is None if there was no period key.
+
+        Raises the error of `JobInvocation.check_guards`.
+        """
+        if run is not None:
+            run.check_guards()
         report = JobRun(NOT_NOW, None) if run is None else JobRun(run.outcome, run.key, result)
         count(self.caller, report.outcome)
         if report.outcome == BUSY:
@@ -465,8 +442,8 @@ def once(caller: Caller, name: Name, **options: Any) -> JobDecorator:
         def run(*arguments: Any, key: str | None = None, **keywords: Any) -> JobRun:
             return _run(job, function, key, arguments, keywords)
 
-        def call(*arguments: Any, **keywords: Any) -> Any:
-            return job.result_of_call(function, run(*arguments, **keywords))
+        def call(*arguments: Any, key: str | None = None, **keywords: Any) -> Any:
+            return job.result_of_call(function, _run(job, function, key, arguments, keywords, job.insists(key)))
 
         return function.wrap(call, run, **job.controls.methods())
 
@@ -474,7 +451,12 @@ def once(caller: Caller, name: Name, **options: Any) -> JobDecorator:
 
 
 def _run(
-    job: JobSettings, function: Decorated, key: str | None, arguments: tuple[Any, ...], keywords: dict[str, Any]
+    job: JobSettings,
+    function: Decorated,
+    key: str | None,
+    arguments: tuple[Any, ...],
+    keywords: dict[str, Any],
+    insists: bool = False,
 ) -> JobRun:
     name = job.prepare(function, key, arguments, keywords)
     explicit = key is not None
@@ -485,9 +467,11 @@ def _run(
         run.admission.await_start(job.timeout)
     if run is None or run.is_done():
         return job.report(run)
+    if insists:
+        run.insist()
     report = execute(job, run, lambda hold: function.call(arguments, keywords, key=run.key, hold=hold))
-    if job.has_waited_in_vain(report):
-        job.warn_of_failure(name, report)
+    if insists and report.outcome not in (RAN, DONE):
+        raise run.refusal()
     return report
 
 
@@ -498,12 +482,22 @@ def execute(
 
     The run is skipped if `allowed()` returns False once the lock is held.
     """
-    run.check_not_inside(threading.get_ident(), job.waits, job.timeout)
+    run.check_not_inside(threading.get_ident(), job.timeout)
+    try:
+        run.limit_campaigns()
+        report = _execute(job, run, call, allowed)
+        run.end_campaigns(waits=True)
+    finally:
+        run.end_campaigns(waits=False)
+    return report
+
+
+def _execute(job: JobSettings, run: JobInvocation, call: Callable[[Hold], Any], allowed: Callable[[], bool]) -> JobRun:
     if job.checks_leader_first(run) and not run.passes_guards():
         return job.report(run)
     check_job(job.caller, run.lock_name)
     try:
-        run.admission.acquire(job.waits, job.timeout)
+        run.admission.acquire(run.waits, job.timeout)
         if not run.admission.holds:
             return job.report(run)
         run.enter(threading.get_ident())

@@ -39,8 +39,8 @@ class JobRun:
     """The result of calling a job."""
 
     #: "ran" if this call ran the function. Otherwise, the reason why it did not. "done": the job has already completed
-    #: for this period key. "busy": another worker is running the job or holds its lock, or the function has
-    #: `leader_only` and this process does not lead. "resting": the job failed less than `retry` seconds ago.
+    #: for this period key. "busy": another worker is running the job or holds its lock, or `leader_only` or
+    #: `locked` below the job's decorator has skipped it. "resting": the job failed less than `retry` seconds ago.
     #: "given_up": the job was started `attempts` times without success. "not_now": the key function returned None.
     #: "paused": the job is paused.
     outcome: str

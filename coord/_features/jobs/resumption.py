@@ -148,8 +148,8 @@ class RunHolds:
         state_of(self.first).lose_if_overdue()
         raise LockLost(
             f"The run of job {shown_job(self._period.name)} for {self._period.label} does not count. Its "
-            "function saw a lost lock, leadership or session during an outage, a pause or a shutdown, so it may have "
-            "returned early. It can run again if it has attempts left."
+            "function saw a lost lock, leadership or session during an outage, a pause, a transfer or a shutdown, so "
+            "it may have returned early. It can run again if it has attempts left."
         )
 
     def pause(self) -> None:

@@ -83,7 +83,7 @@ def answer_trigger(trigger: Trigger, **fields: object) -> Update:
 class Failure(NamedTuple):
     error: str
     traceback: str = ""
-    #: `leader_only` has skipped the function, so the attempt does not count, and has no retry delay.
+    #: A decorator has skipped the function, so the attempt does not count, and has no retry delay.
     is_skip: bool = False
 
 
@@ -345,6 +345,19 @@ def retry_delay(period: Period, read: Read, host: str | None) -> tuple[int, floa
     if record.state != FAILED or ended is None or retry is None or not record.is_written_on(host):
         return record.tries, math.inf
     return record.tries, ended + retry
+
+
+def retry_advice(period: Period, read: Read, host: str | None, now: float) -> str:
+    """Return a sentence on when a call can start the period, which is paused or in its retry delay."""
+    for path in map(pause_path, pause_scopes(period.name)):
+        if (pause := read_pause(path, read(path, False)[0], host)) and pause.is_active(now):
+            if pause.ends is None:
+                return "Retry after the job has been resumed with `coord job resume`."
+            return f"Retry in {math.ceil(max(0.0, pause.ends - now))} s."
+    record, _ = _read_record(period, read, linearizable=False)
+    delay = record.retry_or(period.retry) or 0.0
+    elapsed = max(0.0, now - (record.ended or now))  # the clock of the failed run may be ahead
+    return f"Retry in {math.ceil(max(0.0, delay - elapsed))} s."
 
 
 def is_period(entry: Entry) -> bool:

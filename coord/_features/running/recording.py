@@ -52,7 +52,7 @@ def record_skip(loop: Loop | None) -> None:
 
 
 def record_guard(guard: object, *, has_passed: bool) -> None:
-    """Record whether `leader_only` has called its function. It matters if that function is the run's own."""
+    """Record whether a `Skipper` has called its function. It matters if that function is the run's own."""
     if (run := current_run()) is not None and not run.guards.get(id(guard), True):
         run.guards[id(guard)] = has_passed
 

@@ -57,7 +57,9 @@ class RunLosses:
         self._started_at = loop.clock()
         self._moment = next_moment()
         self.has_returned = False
-        #: By the `id` of each `leader_only` below the job's decorator: whether it ran the body, or None before a call.
+        #: Whether a timer performs the run.
+        self.is_in_background = False
+        #: By the `id` of each `Skipper` below the job's decorator: whether it ran the body, or None before a call.
         self.guards: dict[int, bool | None] = {}
         # A function that takes a `hold` argument may learn of the end of its session from a rejected token.
         self._seen = {Seen.WATCHER} if takes_hold else set()

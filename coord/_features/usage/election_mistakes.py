@@ -8,11 +8,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from coord._features.calls.caller import Caller, CallerVar
-from coord._features.elections.local_leader import is_parent
-from coord._features.jobs.threads import start_thread
 from coord._platform.logs import Log
 from coord._platform.warn_once import WarnOnce
-from coord._process.frameworks import is_celery_child
 from coord._records.names import election_lock
 from coord.errors import CoordError
 
@@ -23,8 +20,6 @@ _UNUSED_SECONDS = 10.0
 #: A skipped call checks for a leader at most this often, and waits this long for the answer.
 _QUERY_INTERVAL_SECONDS = 60.0
 _QUERY_SECONDS = 1.0
-#: A pool process checks at most this often whether its parent leads. Its first tasks may precede the election.
-_PARENT_INTERVAL_SECONDS = 10.0
 #: An application can create any number of handles and names, so only this many are remembered.
 _REMEMBERED_MAX = 256
 
@@ -41,14 +36,14 @@ class UnusedHook:
 @dataclass
 class _Mistakes:
     unused: dict[UnusedHook, None] = field(default_factory=dict)
+    #: The same hooks, including those that have been reported.
+    idle: dict[UnusedHook, None] = field(default_factory=dict)
     #: By election and use.
     warned: WarnOnce = field(default_factory=lambda: WarnOnce(_REMEMBERED_MAX))
     next_query_at: float = -math.inf
 
 
 _MISTAKES: CallerVar[_Mistakes] = CallerVar(_Mistakes, per_lifetime=False)
-#: By election, when `check_skipped_call` may check again. A forked child must not inherit these times.
-_PARENT_CHECKS: CallerVar[dict[str, float]] = CallerVar(dict, per_lifetime=True)
 
 
 def warn_about_other_handle(caller: Caller, election: str, use: str) -> None:
@@ -65,13 +60,21 @@ def warn_about_other_handle(caller: Caller, election: str, use: str) -> None:
 
 def add_unused_hook(caller: Caller, election: str, kind: str) -> UnusedHook:
     hook = UnusedHook(election, kind)
-    if len(unused := _MISTAKES.get(caller).unused) < _REMEMBERED_MAX:
-        unused[hook] = None
+    mistakes = _MISTAKES.get(caller)
+    if len(mistakes.idle) < _REMEMBERED_MAX:
+        mistakes.unused[hook] = None
+        mistakes.idle[hook] = None
     return hook
 
 
 def forget_unused_hook(caller: Caller, hook: UnusedHook) -> None:
     _MISTAKES.get(caller).unused.pop(hook, None)
+    _MISTAKES.get(caller).idle.pop(hook, None)
+
+
+def has_idle_hooks(caller: Caller, election: str) -> bool:
+    """Return whether `election` has a hook in this process whose candidate has never campaigned."""
+    return any(hook.election == election for hook in _MISTAKES.get(caller).idle.copy())
 
 
 def check_revoked_hooks(caller: Caller, election: str) -> None:
@@ -90,7 +93,7 @@ def check_elected_hooks(find_caller: Callable[[], Caller | None]) -> None:
         hook.serving_since = min(hook.serving_since, loop.clock()) if serves else math.inf
         if loop.clock() - hook.serving_since < _UNUSED_SECONDS:
             continue
-        forget_unused_hook(caller, hook)
+        _MISTAKES.get(caller).unused.pop(hook, None)
         if _MISTAKES.get(caller).warned.is_first((hook.election, hook.kind)):
             _log.warning(
                 "The on_elected hook of election %r cannot run, because its candidate has not campaigned after %g s. "
@@ -99,31 +102,6 @@ def check_elected_hooks(find_caller: Callable[[], Caller | None]) -> None:
                 hook.election,
                 _UNUSED_SECONDS,
             )
-
-
-def check_skipped_call(caller: Caller, election: str) -> None:
-    """Report a `leader_only` call that a Celery pool process has skipped while its own parent leads. Never blocks."""
-    checks = _PARENT_CHECKS.get(caller)
-    if (loop := caller.loop) is None or loop.clock() < checks.get(election, -math.inf):
-        return
-    if election not in checks and len(checks) >= _REMEMBERED_MAX:
-        return
-
-    def check() -> None:
-        with suppress(CoordError):
-            holders = caller.view.lock(election_lock(election), _QUERY_SECONDS).holders
-            if holders and is_parent(holders[0].owner) and _MISTAKES.get(caller).warned.is_first((election, "pool")):
-                checks[election] = math.inf
-                _log.warning(
-                    "A leader_only call was skipped in a Celery pool process, because the worker's main process leads "
-                    "election %r. No pool process runs such a task while a main process leads. Call the function from "
-                    "a schedule or a leader hook, or replace leader_only with `locked` to run one task at a time.",
-                    election,
-                )
-
-    checks[election] = loop.clock() + _PARENT_INTERVAL_SECONDS
-    if is_celery_child():
-        start_thread(loop, f"election {election} parent", check)
 
 
 def check_call_before_serving(caller: Caller, election: str) -> None:

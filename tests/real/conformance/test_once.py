@@ -11,7 +11,6 @@ import pytest
 import coord
 from coord._features.jobs.once import records
 from coord._features.jobs.records import record_path
-from coord._platform.logs import catch_up as catch_up_with_log
 from real.conformance.holds import catch_up, idle, in_thread, in_threads, sync
 from support.waiting import MAX_WAIT, until
 
@@ -104,26 +103,25 @@ def test_a_failed_job_is_not_retried_during_its_retry_delay(here, other, name):
     assert here.once(name, key="tuesday")(lambda: "done")() == "done"
 
 
-@pytest.mark.parametrize(("outcome", "options"), [("resting", {}), ("given_up", {"attempts": 1, "retry": 0})])
-def test_a_call_that_waited_for_a_failed_run_logs_one_warning(here, other, name, caplog, outcome, options):
+@pytest.mark.parametrize(
+    ("outcome", "error", "options"),
+    [("resting", coord.Unavailable, {}), ("given_up", coord.QuotaExceeded, {"attempts": 1, "retry": 0})],
+)
+def test_a_call_that_waited_for_a_failed_run_raises(here, other, name, outcome, error, options):
     def fail():
         until(lambda: other.lock(f"once:{name}").describe().waiting, "the call to wait")
         raise OSError("no such table")
 
-    def warnings():
-        catch_up_with_log()
-        return [line for line in caplog.messages if "is not done" in line]
-
     failing = in_thread(other.once(name, key="v2", **options)(fail))
     until(lambda: records(sync(here).config), "the run to start")
     job = here.once(name, key="v2", on_busy="wait", **options)(lambda: "ran")
-    assert (job(), job.run().outcome) == (None, outcome)
+    with pytest.raises(error) as raised:
+        job()
+    assert job.run().outcome == outcome
     assert isinstance(failing.exception(MAX_WAIT), OSError)
-    # Neither a call that skips nor a call after a success is misleading.
     assert here.once(name, key="v2", **options)(lambda: None).run().outcome == outcome
     assert (job(key="v3"), job(key="v3")) == ("ran", None)
-    (warning,) = warnings()
-    assert f"attempt 1 failed in {other.name}: OSError('no such table')" in warning
+    assert f"Attempt 1 failed in {other.name} (OSError('no such table'))" in str(raised.value)
 
 
 def test_a_period_is_given_up_after_its_attempts(here, name):

@@ -60,44 +60,52 @@ def test_a_pool_works_and_one_beat_sends(directory: Path) -> None:
 
 
 LEADING_PARENT = """
-import os, pathlib, coord
+import asyncio, os, pathlib, coord, coord.aio
 from celery import signals
-from coord._features.usage import election_mistakes
 from coord.contrib.celery import serve
 from real.contrib.broker import app_at
 
-election_mistakes._PARENT_INTERVAL_SECONDS = 0.0
 app = app_at(pathlib.Path(os.environ["DATA"]).parent)
 app.conf.broker_transport_options["polling_interval"] = 0.05
 here = coord.from_env(data_dir=os.environ["DATA"])
 serve(app, here)
-here.on_leader(lambda leadership: None)
+aio = coord.aio.from_env(data_dir=os.environ["DATA"])
+sweep = here.leader_only("leader")(int)
+
+@aio.once("async", key="k")
+@aio.leader_only("leader")
+async def async_job():
+    pass
+
+CALLS = {
+    "plain": sweep,
+    "job": here.once("job", key="k")(sweep),
+    "async": lambda: asyncio.run(async_job()),
+    "optional": here.leader_only("leader", otherwise="skip")(int),
+}
 
 @app.task
-def tick():
-    for name in ("leader", "elsewhere"):
-        SKIPPED[name]()
-    here.config.update("ticks", lambda count: count + 1, default=0)
-    tick.delay()
+def tick(name):
+    CALLS[name]()
 
-SKIPPED = {name: here.leader_only(name)(lambda: None) for name in ("leader", "elsewhere")}
+@signals.task_postrun.connect
+def report(args, retval, **details):
+    here.config[f"ended/{args[0]}"] = type(retval).__name__
 
-@signals.worker_ready.connect
-def begin(**details):
-    tick.delay()
+@here.on_leader
+def begin():
+    for name in CALLS:
+        tick.delay(name)
 """
 
 
-def test_a_pool_process_warns_once_if_it_skips_calls_while_its_parent_leads(directory: Path) -> None:
+def test_a_task_fails_if_leader_only_skips_its_work(directory: Path) -> None:
     (directory / "leading.py").write_text(LEADING_PARENT)
     worker = ["celery", "-A", "leading", "worker", "--concurrency", "1", "--without-mingle"]
-    warning = "skipped in a Celery pool process, because the worker's main process leads election"
-    here = coord.open(data_dir=directory / "data", registry=None)
-    with here, here.election("elsewhere").lead(), Server(directory, *worker, cwd=directory) as pool:
-        until(lambda: f"{warning} 'leader'" in pool.log())
-        ticks = here.config.get("ticks", 0)
-        until(lambda: here.config.get("ticks", 0) > ticks + 1)
-        assert pool.log().count(warning) == 1
+    with coord.open(data_dir=directory / "data", registry=None) as here, Server(directory, *worker, cwd=directory):
+        until(lambda: len(here.config.keys("ended/")) == 4)
+        assert here.config.pop("ended/optional") == "NoneType"
+        assert {value for _, value in here.config.items("ended/")} == {"NotHeld"}
 
 
 FOUND = """

@@ -79,3 +79,52 @@ def test_a_manual_run_waits_for_the_leadership():
             assert await job() == "result"
 
     asyncio.run(main())
+
+
+def test_async_calls_return_only_after_their_work():
+    async def main():
+        async with coord.aio.Node(options=STEADY, registry=None) as here:
+            election = here.election("leader")
+            election.volunteer()
+            await election.resign()
+
+            @here.leader_only("leader")
+            async def sweep():
+                pass
+
+            @here.once("calls", lock_per_key=True)
+            async def calls():
+                await sweep()
+
+            with pytest.raises(coord.NotHeld, match="would count as done"):
+                await calls(key="1")
+            with pytest.raises(coord.Unavailable, match="Retry in"):
+                await calls(key="1")
+
+            @here.once("export", key="unused", attempts=1)
+            @here.locked("export", on_busy="skip")
+            async def export(key):
+                await asyncio.sleep(0)
+                return key
+
+            async with here.lock("export"):
+                with pytest.raises(coord.Unavailable, match="`locked` decorator was busy"):
+                    await export(key="1")
+            assert await asyncio.gather(export(key="1"), export(key="2")) == ["1", "2"]
+
+    asyncio.run(main())
+
+
+def test_an_async_manual_run_campaigns_only_for_its_call(tmp_path):
+    async def main():
+        async with coord.aio.from_env(data_dir=tmp_path, options=STEADY, registry=None, serve=False) as here:
+
+            @here.schedule("job", YEARLY)
+            @here.leader_only("leader")
+            async def job():
+                return "result"
+
+            assert await job() == "result"
+            assert await here.election("leader").leader() is None
+
+    asyncio.run(main())

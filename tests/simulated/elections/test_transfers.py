@@ -6,6 +6,7 @@ import contextvars
 import random
 import signal
 import sys
+from contextlib import nullcontext
 from functools import partial
 
 import pytest
@@ -163,7 +164,7 @@ def test_an_abort_that_may_come_too_late_names_a_safe_timeout(caplog, options, a
 
 
 @pytest.mark.parametrize("checks", [True, False])
-def test_a_job_that_returns_at_a_transfer_gets_a_warning(race, caplog, checks):
+def test_a_job_that_returns_at_a_transfer_does_not_count(race, checks):
     (leadership,) = race.working
 
     @race.group["a"].once("export", key="1")
@@ -171,9 +172,10 @@ def test_a_job_that_returns_at_a_transfer_gets_a_warning(race, caplog, checks):
         contextvars.Context().run(race.transfer, "b", "c")
         return checks and leadership.stopping.is_set()
 
-    assert export.run().outcome == "ran"
-    logs.flush(MAX_WAIT)
-    assert ("job 'export' may have returned early, because election 'job'" in caplog.text) == checks
+    with pytest.raises(coord.LockLost, match="a transfer") if checks else nullcontext():
+        export()
+    race.group.run(1)
+    assert race.group["b"].once("export", key="1")(int).run().outcome == ("ran" if checks else "done")
 
 
 def test_a_transfer_during_the_lock_delay_changes_nothing(race):

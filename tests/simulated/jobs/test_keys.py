@@ -11,7 +11,6 @@ from coord._features.calls.caller import caller_of
 from coord._features.jobs import operations
 from coord._features.jobs.listing import list_jobs
 from coord._features.jobs.store import CoordinatorStore
-from coord._platform import logs
 from coord._reporting.job_index import job_summaries
 from simulated.jobs.clients import ClientDeployment
 from simulated.jobs.deployment import NOON
@@ -90,21 +89,6 @@ def test_a_run_can_call_another_key_while_a_worker_without_the_option_waits(shop
     assert outer + waiting == ["ran", "ran"]
 
 
-def test_only_a_call_that_is_skipped_for_another_key_warns(shop, caplog):
-    def warnings():
-        logs.catch_up()
-        return [message for message in caplog.messages if "lock_per_key=True" in message]
-
-    for worker in shop.names:  # the losers are refused before the winner has recorded its key
-        shop.call(worker, "1", 10, lock_per_key=False, settle=0)
-    assert shop.call("a", "1", lock_per_key=False) == ["busy"]
-    assert shop.call("a", None, lock_per_key=False) == ["busy"]
-    assert not warnings()
-    assert shop.call("a", "2", lock_per_key=False) == ["busy"]
-    (warning,) = warnings()
-    assert "for key '2'" in warning
-
-
 def test_listings_distinguish_parallel_runs_and_a_lost_worker_delays_only_its_key(shop):
     shop.call("a", "1")
     shop.call("b", "2", 100)
@@ -174,23 +158,56 @@ def test_only_the_first_interruption_of_a_key_has_no_retry_delay(shop, lock_per_
     assert attempt(charge, "1") == outcome
 
 
-@pytest.mark.parametrize("options", [{"retry": 600}, {"retry": 0, "attempts": 1}])
-def test_plain_calls_that_skip_failed_keys_warn_once_a_minute_for_each_job(shop, caplog, options):
-    caplog.set_level("INFO", "coord.jobs")
-    charge, refund = define(shop, **options), define(shop, "refund", **options)
-    for job, key in (charge, "1"), (charge, "2"), (refund, "3"):
-        attempt(job, key, decline)
-        job(pytest.fail, key=key)
-    shop.group.run(61)
-    charge(pytest.fail, key="2")
-    logs.catch_up()
-    assert re.findall(r"WARNING.*did not run for key '(.)'", caplog.text) == ["1", "3", "2"]
-    assert "period" not in caplog.text
+@pytest.mark.parametrize("lock_per_key", [True, False])
+@pytest.mark.parametrize(("key", "result"), [("1", None), ("2", "ran")])
+def test_a_plain_call_waits_until_its_key_is_done(shop, lock_per_key, key, result):
+    charge, results = define(shop, lock_per_key=lock_per_key), []
+    shop.call("c", "1", 10, lock_per_key=lock_per_key)
+    shop.spawn("b", lambda: results.append(charge(lambda: "ran", key=key)))
+    shop.group.run(11)
+    assert results == [result]
+
+
+def test_a_plain_call_waits_only_until_its_timeout(shop):
+    shop.call("c", "1", 10)
+    with pytest.raises(coord.LockTimeout, match="The key is not done"):
+        define(shop, timeout=2)(pytest.fail, key="1")
+
+
+@pytest.mark.parametrize("is_locked", [True, False])
+@pytest.mark.parametrize(
+    ("options", "pause", "error", "text"),
+    [
+        ({"retry": 600}, (), coord.Unavailable, r"declined.* Retry in (59\d|600) s"),
+        ({"retry": 0, "attempts": 1}, (), coord.QuotaExceeded, "no attempts left.*declined"),
+        ({"retry": 0}, (300,), coord.Unavailable, r"is paused.* Retry in (29\d|300) s"),
+        ({"retry": 0}, (None,), coord.Unavailable, "is paused.*resumed"),
+    ],
+)
+def test_a_plain_call_raises_immediately_if_its_key_cannot_start(shop, is_locked, options, pause, error, text):
+    charge = define(shop, lock_per_key=False, **options)
+    attempt(charge, "1", decline)
+    other = shop.call("c", "2", 100, lock_per_key=False) if is_locked else []
+    if pause:
+        charge.pause(*pause)
+    with pytest.raises(error, match=text):
+        charge(pytest.fail, key="1")
+    assert other == []
+    assert attempt(charge, "1") != "ran"
+    assert define(shop, lock_per_key=False, on_busy="skip", **options)(pytest.fail, key="1") is None
+
+
+def test_a_call_without_an_explicit_key_skips_a_busy_job(shop):
+    shop.call("c", "1", 10, lock_per_key=False)
+    assert define(shop, lock_per_key=False)(pytest.fail) is None
 
 
 def test_the_task_in_the_guide_handles_each_outcome(shop):
     guide = (Path(__file__).parents[3] / "docs/guides/once.md").read_text(encoding="utf-8")
-    names = {"ship": shop["b"].once("charge", lock_per_key=True, attempts=1)(lambda key: shop.runs.append(key))}
+    names = {
+        "ship": shop["b"].once("charge", lock_per_key=True, attempts=1, timeout=1)(lambda key: shop.runs.append(key))
+    }
+    names["coord"] = coord
     exec(re.search(r"(?s)def ship_task.*?\n\n\n", guide)[0], names)
 
     def delays(order):
@@ -204,7 +221,7 @@ def test_the_task_in_the_guide_handles_each_outcome(shop):
     attempt(define(shop), "failed", decline)
     assert delays("busy") == delays("failed") == [60]
     shop.group.run(61)
-    with pytest.raises(RuntimeError, match="no attempts left"):
+    with pytest.raises(coord.QuotaExceeded, match="no attempts left"):
         delays("failed")
     names["ship"].pause()
     assert delays("paused") == [60]

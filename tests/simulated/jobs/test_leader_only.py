@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextvars
 from contextlib import contextmanager, nullcontext
 from functools import partial, wraps
 
@@ -185,7 +186,7 @@ def test_a_waiting_call_in_a_standby_waits_for_the_leader_s_run(site):
 
 
 @pytest.mark.parametrize("on_busy", ["skip", "wait"])
-def test_a_standby_reports_the_leader_s_failure_instead_of_raising(site, caplog, on_busy):
+def test_a_standby_reports_the_leader_s_failure_instead_of_raising(site, on_busy):
     elect(site, "a", "b")
     jobs = {
         name: site[name].once("job", key="k", on_busy=on_busy)(site[name].leader_only("leader", otherwise="raise")(int))
@@ -194,7 +195,6 @@ def test_a_standby_reports_the_leader_s_failure_instead_of_raising(site, caplog,
     with pytest.raises(ValueError, match="invalid literal"):
         jobs["a"]("no number")
     assert jobs["b"].run().outcome == "resting"
-    assert ("is not done" in logged(caplog)) == (on_busy == "wait")
 
 
 def test_a_standby_is_busy_instead_of_raising_while_the_leader_runs_the_job(site):
@@ -249,10 +249,102 @@ def test_a_decorator_in_between_may_lead_for_one_call(site):
     assert site["a"].election("leader").leader() is None
 
 
-def test_a_job_that_only_calls_a_leader_only_function_runs_anywhere(site):
+@pytest.mark.parametrize(("options", "state"), [({}, "failed"), ({"otherwise": "skip"}, "done")])
+def test_a_job_fails_if_its_call_is_skipped_unless_that_is_optional(site, options, state):
     elect(site, "a", "b")
-    helper = site["b"].leader_only("leader")(int)
-    site["b"].schedule("job", 10)(lambda: site.runs.append(helper()))
+    helper = site["b"].leader_only("leader", **options)(int)
+    site["b"].schedule("job", 10)(lambda: helper())
     site.run_until(NOON + 11)
-    assert site.runs == [None]
-    assert [record.state for record in records(site["b"].config)] == ["done"]
+    (record,) = records(site["b"].config)
+    assert (record.state, "NotHeld" in record.error) == (state, state == "failed")
+    assert helper() is None
+
+
+def test_a_call_with_an_explicit_key_raises_in_a_standby(site):
+    elect(site, "a", "b")
+    job = site["b"].once("job", lock_per_key=True)(site["b"].leader_only("leader")(int))
+    with pytest.raises(coord.Unavailable, match="does not lead"):
+        job(key="1")
+
+
+def without_context(function):
+    """Hide the run from `function`, as a thread pool does."""
+    return wraps(function)(lambda **keywords: contextvars.Context().run(function, **keywords))
+
+
+@pytest.mark.parametrize("wrap", [lambda function: function, between, without_context])
+def test_a_run_that_locked_skips_is_repeated(site, wrap):
+    hold = site["a"].lock("export").acquire()
+    attempts = []
+
+    @site["b"].wrap_work
+    def counting(work):
+        return nullcontext(attempts.append(work))
+
+    work = site["b"].locked("export", on_busy="skip")(lambda: site.runs.append(1))
+    job = site["b"].schedule("job", HOUR, attempts=1, immediately=True)(wrap(work))
+    site.group.run(60)
+    assert (site.runs, job.last_success(), job.run().outcome) == ([], None, "busy")
+    assert 1 < len(attempts) < 20
+    hold.release()
+    site.group.run(120)
+    assert site.runs == [1]
+    assert job.last_success()
+
+
+def test_a_lock_that_the_body_skips_leaves_the_run_a_success(site):
+    site["a"].lock("export").acquire()
+    optional = site["b"].locked("export", on_busy="skip")(pytest.fail)
+    assert site["b"].once("job", key="k")(lambda: optional()).run().outcome == "ran"
+
+
+def test_a_run_that_leader_only_skips_on_another_thread_is_not_a_success(site):
+    elect(site, "a")
+    job = site["b"].once("job", key="k")(without_context(site["b"].leader_only("leader")(int)))
+    assert job.run().outcome == "busy"
+
+
+@pytest.mark.parametrize("wrap", [lambda function: function, between])
+def test_a_process_that_does_not_serve_campaigns_only_for_a_manual_run(site, wrap):
+    caller_of(site["b"]).serving.suspend("it is a web process")
+    job = site["b"].once("job", lock_per_key=True)(wrap(site["b"].leader_only("leader")(int)))
+    election = elect(site, "a")["a"]
+    assert job.run(key="1").outcome == "busy"
+    election.resign()
+    site.group.run(1)
+    assert election.leader() is None
+    for key in "12":
+        assert job.run(key=key).outcome == "ran"
+        assert election.leader() is None
+    assert site["b"].leader_only("leader")(int)() == 0
+
+
+@pytest.mark.parametrize("wrap", [lambda function: function, between, lambda function: lambda due: function(due=due)])
+def test_a_schedule_makes_no_candidate_of_a_process_that_has_not_volunteered(site, wrap):
+    election = site["a"].election("leader")
+    election.on_elected(lambda: None)
+    site["a"].schedule("job", 10)(wrap(guarded(site, "a")))
+    site.run_until(NOON + 35)
+    assert (site.runs, election.leader()) == ([], None)
+    election.volunteer()
+    site.run_until(NOON + 42)
+    assert NOON + 40 in site.dues("job")
+
+
+def test_a_trigger_finds_a_leader_despite_a_decorator_in_between(site):
+    jobs = {
+        name: site[worker].schedule(name, HOUR)(between(guarded(site, worker, name)))
+        for name in NAMES
+        for worker in site.names
+    }
+    assert [job.trigger(again=True).outcome for job in jobs.values()] == ["ran"] * len(NAMES)
+    assert len(workers(site)) == 1
+
+
+def test_a_scheduled_run_that_leads_for_one_call_leaves_no_candidate(site):
+    for worker in site.names:
+        leading = partial(site[worker].election("leader").lead, timeout=3)
+        site[worker].schedule("job", 10)(between(guarded(site, worker), leading))
+    site.run_until(NOON + 29)
+    assert site.dues("job") == [NOON + 10, NOON + 20]
+    assert site["a"].election("leader").leader() is None

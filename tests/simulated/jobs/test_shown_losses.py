@@ -129,7 +129,7 @@ DURING = {
     "a shard": polled(lambda w: w.shard.stopping.is_set()),
     "is_leader": polled(lambda w: not w.election.is_leader),
     "a copied context": polled(lambda w: not copy_context().run(w.term.held)),
-    "leader_only": polled(lambda w: not w.here.leader_only("leader")(lambda: True)()),
+    "leader_only": polled(lambda w: not w.here.leader_only("leader", otherwise="skip")(lambda: True)()),
     "locked": polled(lambda w: w.here.locked("other", on_busy="skip", timeout=1)(lambda: None)() or w.has_waited),
     "jeopardy": polled(lambda w: w.here.session.state != "VALID"),
     "suspended": polled(lambda w: w.here.session.state == "SUSPENDED"),

@@ -92,9 +92,14 @@ async def hook_above_contextmanager(here, wrong):
     async def lead():
         yield
 
+    @contextmanager
+    def recording(work):
+        yield
+        ended.append(work)
+
     ended = []
+    here.wrap_work(recording)
     here.on_leader(lead if wrong else lambda: None)
-    here.on_leader(ended.append)
     await asyncio.to_thread(until, lambda: ended)
 
 

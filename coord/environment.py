@@ -16,9 +16,10 @@ from coord._backends.second_group import guard_of
 from coord._backends.settings import Settings, merge, read
 from coord._backends.shared import MODES, SharedBackend, check_mode
 from coord._backends.stores import store_of
+from coord._backends.temporary_group import TemporaryGroup
 from coord._client.loop import Loop
 from coord._consensus.security.keys import Keys, check_keys
-from coord._features.calls.caller import CallerVar, HasCaller, caller_of
+from coord._features.calls.caller import Caller, CallerVar, HasCaller, caller_of
 from coord._features.coordinator import Coordinator, backend_of
 from coord._features.healthcheck import watch_health
 from coord._platform import setting_warnings, variables
@@ -84,6 +85,9 @@ def from_env(
     A process runs schedules, leader hooks and shard functions only after `start()`, a `with` statement, `wait()` or a
     plugin from `coord.contrib`, or if COORD_SERVE=1 is set. A forked child does not inherit a `start()`.
 
+    Under pytest, unittest, nose2 and Django's test runner, the first use connects to a temporary group instead, unless
+    you call `start()` or set COORD_REAL_GROUP=1. See docs/guides/testing.md.
+
     A restarted handle has a new session, without its holds, ephemeral keys, watches and party memberships. A candidate
     campaigns again if `volunteer()` was called before the first start, once its previous leader function has returned.
 
@@ -147,13 +151,14 @@ def from_env(
     }
     given = {setting: plain(value) for setting, value in defaults.items() if value is not None}
     with _reporting_unprocessed_values(given):
-        variables.switch("single_machine")  # only validates it
+        for switch in ("single_machine", "real_group"):
+            variables.switch(switch)  # only validates it
         settings, path = _choose(given, options)
         keys = _choose_keys(settings, check_keys(keys, None))
         with settings.naming_sources():
             here = _connect(settings, keys, registry) if settings.endpoints else _open(settings, path, keys, registry)
     caller, deployment = caller_of(here), _describe(settings, keys)
-    late = _LateVariables(caller.serving, settings, keys)
+    late = _LateVariables(settings, keys)
     if guard := guard_of(here):
         guard.checks_shell_syntax = True
         if settings.is_alone:
@@ -165,10 +170,12 @@ def from_env(
     if healthcheck is not None:
         caller.at_each_start(partial(watch_health, here.session, healthcheck=healthcheck))
     # Not now, because applications often configure logging after they have imported their coordinator.
-    caller.at_each_start(partial(_log_deployment, caller.serving, deployment, _describe_unused(settings)))
-    caller.at_each_start(late.watch)
-    if "PYTEST_CURRENT_TEST" not in os.environ:  # otherwise a test or a fixture has chosen this deployment
-        caller.at_each_start(partial(_report_test_use, caller.serving))
+    reports = [partial(_log_deployment, deployment, _describe_unused(settings)), late.watch]
+    place = _as_text(settings.endpoints or settings.peers or settings.seeds or settings.data_dir)
+    choice = caller.lifecycle.group_choice = TemporaryGroup(here, f"{settings.group} {place}", registry)
+    if choice.is_from_application:
+        reports.append(partial(_report_test_use, caller.serving))
+    caller.at_each_start(partial(_in_real_group, caller, reports))
     _CHOSEN.set(caller, (settings, keys))
     return here
 
@@ -196,15 +203,12 @@ def _reporting_unprocessed_values(arguments: Mapping[str, object]) -> Iterator[N
 class _LateVariables:
     """Reports variables that were set after `from_env` had read them, typically by load_dotenv()."""
 
-    def __init__(self, serving: Serving, settings: Settings, keys: Keys | None) -> None:
-        self._serving = serving
+    def __init__(self, settings: Settings, keys: Keys | None) -> None:
         self._is_alone = settings.is_alone
         self._in_effect = _as_variables(settings, keys) | {"COORD_MODE": settings.mode}
         self._seen = {name: variables.text(name) for name in variables.DEPLOYMENT}
 
     def watch(self, loop: Loop) -> None:
-        if self._serving.test_kit:  # `coord.testing.in_memory` has replaced the deployment
-            return
         self._check(loop.name, variables.DEPLOYMENT)
         if self._is_alone:  # the first use may also precede load_dotenv()
             loop.periodic_tasks.append(partial(self._check, loop.name, setting_warnings.LINKS))
@@ -331,20 +335,26 @@ def _open(settings: Settings, data_dir: Any, keys: Keys | None, registry: Regist
     )
 
 
+def _in_real_group(caller: Caller, reports: Sequence[Callable[[Loop], None]], loop: Loop) -> None:
+    """Call `reports`, unless `coord.testing.in_memory` or a temporary group has replaced the deployment."""
+    if not (caller.serving.test_kit or caller.lifecycle.group_choice.data_dir()):
+        for report in reports:
+            report(loop)
+
+
 def _report_test_use(serving: Serving, loop: Loop) -> None:
-    if frameworks.is_test_run() and serving.awaits_request and not serving.test_kit:
+    if frameworks.is_test_run() and serving.awaits_request and not variables.is_on("real_group"):
         warn_in_test(
             "A test has used coord in the application's real group. Run the tests inside coord.testing.in_memory(here)."
-            " If they need the real group, call start() first."
+            " If they need the real group, call start() first, or set COORD_REAL_GROUP=1."
         )
 
 
-def _log_deployment(serving: Serving, deployment: str, warning: str, loop: Loop) -> None:
-    if not serving.test_kit:  # `coord.testing.in_memory` has replaced the deployment
-        log = _log.debug if frameworks.role() is frameworks.SINGLE_JOB else _log.info  # or every job would log it
-        log("%s: %s", loop.name, deployment)
-        if warning:
-            _log.warning("%s: %s", loop.name, warning)
+def _log_deployment(deployment: str, warning: str, loop: Loop) -> None:
+    log = _log.debug if frameworks.role() is frameworks.SINGLE_JOB else _log.info  # or every job would log it
+    log("%s: %s", loop.name, deployment)
+    if warning:
+        _log.warning("%s: %s", loop.name, warning)
 
 
 def _describe_unused(settings: Settings) -> str:
@@ -404,6 +414,9 @@ def command_variables(here: HasCaller) -> dict[str, str]:
         backend = backend_of(cast(Coordinator, getattr(here, "sync", here)))
         return {"COORD_DATA_DIR": str(backend.config.data_dir)} if isinstance(backend, SharedBackend) else {}
     settings, keys = chosen
+    if data_dir := caller_of(here).lifecycle.group_choice.data_dir():
+        cleared = {variables.name_of(name): "" for name in variables.DEPLOYMENT if variables.text(name)}
+        return cleared | {"COORD_DATA_DIR": data_dir, "COORD_GROUP": settings.group}
     if keys is not None and not settings.key and settings.endpoints:
         _, listed, allowed = keys.to_row()
         if listed is not None and allowed is None:

@@ -22,7 +22,7 @@ COUNTS = ("expect", "voters")
 #: The variables that `from_env` reads once.
 DEPLOYMENT = (*TEXTS, *SWITCHES, *COUNTS, "peers", "options", "config", "endpoints", "secret", "mode")
 #: Every variable that coord reads, without the prefix and in lower case.
-NAMES = (*DEPLOYMENT, "serve", "single_machine")
+NAMES = (*DEPLOYMENT, "serve", "single_machine", "real_group")
 BOOLEANS = dict.fromkeys(("1", "true", "yes", "on"), True) | dict.fromkeys(("0", "false", "no", "off"), False)
 
 
@@ -45,9 +45,14 @@ def switch(setting: str, environment: Mapping[str, str] = os.environ) -> bool | 
     return BOOLEANS[value.lower()]
 
 
+def is_on(setting: str) -> bool:
+    """Return whether a boolean variable is true. An invalid value counts as false."""
+    return BOOLEANS.get((text(setting) or "").lower(), False)
+
+
 def is_single_machine() -> bool:
     """Return whether COORD_SINGLE_MACHINE is true. Only `from_env` rejects an invalid value."""
-    return BOOLEANS.get((text("single_machine") or "").lower(), False)
+    return is_on("single_machine")
 
 
 def count(setting: str, environment: Mapping[str, str] = os.environ) -> int | None:

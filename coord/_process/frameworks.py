@@ -30,6 +30,14 @@ _DJANGO_COMMANDS = frozenset(
 )
 _FLASK_COMMANDS = "shell", "routes"
 _TEST_RUNNERS = ("unittest", "nose2", "nosetests", "_jb_unittest_runner.py")
+#: The programs that do nothing but run tests, each with a module that it imports before any code of the application.
+_CERTAIN_TEST_RUNNERS = {
+    **dict.fromkeys(("pytest", "py.test", "_jb_pytest_runner.py", "run_pytest_script.py"), "pytest"),
+    **dict.fromkeys(("unittest", "_jb_unittest_runner.py"), "unittest"),
+    "nose2": "nose2",
+    "nosetests": "nose",
+}
+_DJANGO_PROGRAMS = ("manage.py", "django-admin", "django")
 #: An application may have one of these names too, so such a process still serves once it handles a real request.
 _POSSIBLE_TEST_RUNNERS = ("trial", "green", "behave", "ward")
 
@@ -49,8 +57,10 @@ def _program() -> str:
     return name.rpartition(" -m ")[2]  # unittest calls itself "python -m unittest"
 
 
+#: A test may replace `sys.argv` later.
+_first_program = _program()
 #: Also set by coord's pytest plugin, because IDEs and pytest-xdist start pytest under other names.
-is_pytest = _program() in ("pytest", "py.test")
+is_pytest = _first_program in ("pytest", "py.test")
 #: Set by `coord worker`, which starts the work itself.
 is_dedicated_worker = False
 
@@ -78,6 +88,20 @@ def is_development_server() -> bool:
 def is_test_run() -> bool:
     """Return whether a test runner has started this process. Tests import jobs without running them."""
     return is_pytest or _program() in _TEST_RUNNERS or _has_django_test_environment() or _django_command() == "test"
+
+
+def is_certain_test_run() -> bool:
+    """Return whether this process exists only to run tests. Unlike `is_test_run`, this is never true in production.
+
+    A server may call `pytest.main`, import Django's test runner, or have an argument named "test".
+    """
+    if any(imported(_CERTAIN_TEST_RUNNERS.get(name, "")) for name in (_first_program, _program())):
+        return True
+    # A program that a test starts inherits the variable of pytest-xdist's worker.
+    if "PYTEST_XDIST_WORKER" in os.environ and imported("xdist") and imported("execnet"):
+        return True
+    has_command = imported("django.core.management.commands.test") is not None
+    return _django_command() == "test" and (has_command or _program() in _DJANGO_PROGRAMS)
 
 
 def is_under_test() -> bool:

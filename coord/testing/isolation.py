@@ -42,7 +42,8 @@ def in_memory(coordinator: Coordinator | aio.Coordinator, *, serve: bool = True)
         of the coordinator, such as a lock. With False, not even `start()` or a plugin starts them.
 
     A running coordinator is stopped first. After the block it is stopped and has its own settings again, so a stray
-    call raises `ClosedError` instead of reaching the real group. Raises TypeError if it is not a coordinator.
+    call raises `ClosedError` instead of reaching the real group. A handle that uses the test run's temporary group
+    returns to that group instead. Raises TypeError if it is not a coordinator.
     """
     handle = coordinator.sync if isinstance(coordinator, aio.Coordinator) else coordinator
     if not isinstance(handle, Coordinator):
@@ -60,7 +61,8 @@ def in_memory(coordinator: Coordinator | aio.Coordinator, *, serve: bool = True)
 def _redirected(handle: Coordinator, address: str, serve: bool) -> Iterator[None]:
     caller, backend = caller_of(handle), backend_of(handle)
     # In a nested block, the coordinator has been running in the outer block's group.
-    if caller.loop is not None and caller.loop.running and not caller.serving.test_kit:
+    is_running = caller.loop is not None and caller.loop.running
+    if is_running and not (caller.serving.test_kit or caller.lifecycle.group_choice.data_dir()):
         _log.warning(
             "%r was already running in its real group. It has now been stopped, and its watches have ended. To keep "
             "tests away from the real group, pass lazy=True and do not use the coordinator at import time.",
@@ -90,3 +92,5 @@ def _redirected(handle: Coordinator, address: str, serve: bool) -> Iterator[None
         caller.serving.forget_requests()  # a later test must not serve in the real group
         RUN_TRIGGERED.set(caller, triggered)
         set_backend(handle, backend)
+        if lifecycle.group_choice.data_dir():
+            lifecycle.reopen()  # for the `setUpTestData` of the next class

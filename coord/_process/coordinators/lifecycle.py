@@ -106,6 +106,22 @@ class StartGuard:
         """Check a start that has reached its member, before any background work begins."""
 
 
+class GroupChoice:
+    """Chooses between the real group and a test run's temporary group. This base class always uses the real group."""
+
+    def data_dir(self) -> str:
+        """Return the data directory of the temporary group, or "" if a start would use the real group."""
+        return ""
+
+    def apply(self) -> bool:
+        """Install the backend for the lifetime that is starting. Return whether its group is temporary."""
+        return False
+
+    def select_real(self) -> bool:
+        """Use the real group for all later lifetimes. Return whether the latest lifetime has used the temporary one."""
+        return False
+
+
 class _Caller(forks.ForkAware, Protocol):
     """The part of `coord._features.calls.caller.Caller` that has the state of the current lifetime."""
 
@@ -132,6 +148,7 @@ class Lifecycle:
         self.state = State.NEW
         self.is_restartable = False
         self.guard = StartGuard()
+        self.group_choice = GroupChoice()
         self._attaches = False
         #: The parent of this forked child had started the coordinator, so the application treats it as running.
         self._inherited = False
@@ -217,6 +234,8 @@ class Lifecycle:
             self._leave_to_workers()
             return
         uwsgi.check_threads()
+        if self.group_choice.select_real() and self.state is not State.WAITING:
+            self.stop(None)
         serving.request()
         self._between_lifetimes(timeout, self._begin_unless_running)
         self._caller.running_loop().check()
@@ -315,7 +334,8 @@ class Lifecycle:
                 if origin is State.STOPPED:
                     self._reset_lifetime(forked=False)
                 startups.check()
-                self.guard.before_start()
+                if not self.group_choice.apply():
+                    self.guard.before_start()
                 with uwsgi.starting_coordinator():
                     self.backend.begin_lifetime(timeout)
             except BaseException:

@@ -163,14 +163,6 @@ for reloads in False, True:
     assert script(directory, source).split() == ["None", "supervisor"]
 
 
-def test_a_test_that_calls_the_applications_real_group_is_warned(directory, monkeypatch):
-    monkeypatch.delenv("PYTEST_CURRENT_TEST")
-    (directory / "shop.py").write_text(APPLICATION)
-    (directory / "test_shop.py").write_text("from shop import here\ndef test(): here.config.get('key')")
-    # Rewriting the assertions of every plugin's package can exceed the timeout on a busy machine.
-    assert "RuntimeWarning: A test has used coord" in run("-m", "pytest", "--assert=plain", directory=directory)
-
-
 APPLICATION = """
 import coord, coord.contrib.wsgi
 from coord._process.coordinators import serving

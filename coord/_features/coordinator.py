@@ -515,7 +515,7 @@ class Coordinator:
         *,
         key: str | Callable[[], str | None] = NO_KEY,
         lock_per_key: bool = False,
-        on_busy: Literal["skip", "wait"] = "skip",
+        on_busy: Literal["skip", "wait"] | None = None,
         timeout: float | timedelta | None = -1,
         attempts: int | None = None,
         retry: float | timedelta = 60.0,
@@ -534,12 +534,19 @@ class Coordinator:
         reason. `job(key="...")` runs another period, as for a backfill. Parameters named `key` and `hold` receive the
         period's key and the `Hold` of the job's lock.
 
+        A plain call with an explicit key, or with `on_busy="wait"`, returns only if the key is done. It waits for a
+        running call, and raises LockTimeout after `timeout`. During a retry delay or a pause, it immediately raises
+        Unavailable, whose message says when to retry. It also raises Unavailable if a decorator below the job skips the
+        function. For a key without attempts it raises QuotaExceeded, which is not retryable.
+
         name: the job's name, or a function of the call's arguments that returns it. A string is never formatted.
         key: the period key, such as "2026-12-20", or a function that returns it. The function may return None to skip
             the call. A period key has 1 to 200 bytes in UTF-8, and must not be reused after a different key.
         lock_per_key: give each key its own lock, so that different keys run in parallel. Use it if the keys are
             identifiers, as in `charge(key=order_id)`. The decorator then needs no `key`, which is otherwise required.
         on_busy: what to do while another worker runs the job, or the same key with `lock_per_key`: "skip" or "wait".
+            By default, only a plain call with an explicit key waits. With "skip", such a call may return None although
+            its key is not done.
         timeout: the longest wait for the lock, in seconds; -1 waits forever. Even with "skip", a call waits for the
             delay after a reboot or a restart of PostgreSQL, and a call with `lock_per_key` waits for a worker that is
             running another key without that option.
@@ -558,7 +565,7 @@ class Coordinator:
         `hold` is the hold of the key's lock, and the metrics count all such locks under the name "once-key:*". A key
         that is done or has no attempts left cannot run again until `keep` has passed. Use a new key, or raise
         `attempts` for a key that has none left. A pause or a removal applies to the whole job, not to one key. Calls
-        during a pause are skipped, not queued. After a removal, completed keys can run again.
+        during a pause are not queued. After a removal, completed keys can run again.
 
         Raises TypeError if the function or `key` is a coroutine or generator function, or returns an awaitable or a
         generator. If an outage ends the lease during a run, the call waits up to 20 times `session_ttl` to record its
@@ -771,19 +778,29 @@ class Coordinator:
 
     @overload
     def leader_only(
-        self, name: str, *, otherwise: Literal["skip", "raise"] = "skip", lock_delay: float | timedelta | None = None
+        self,
+        name: str,
+        *,
+        otherwise: Literal["skip", "raise"] | None = None,
+        lock_delay: float | timedelta | None = None,
     ) -> LeaderDecorator[None]: ...
 
     @guesses.usage('@here.leader_only("name")')
     def leader_only(
-        self, name: str, *, otherwise: Literal["skip", "raise"] = "skip", lock_delay: float | timedelta | None = None
+        self,
+        name: str,
+        *,
+        otherwise: Literal["skip", "raise"] | None = None,
+        lock_delay: float | timedelta | None = None,
     ) -> LeaderDecorator[None]:
         """Decorate a function so that it runs only in the process that leads the election `name`.
 
-        In all other processes a call returns None, or raises NotHeld if `otherwise` is "raise". A parameter named
-        `leadership` receives the `Leadership`. A transfer, a stop, a crashed hook and the end of `run` or `lead` keep
-        the leadership until the running calls have ended. `resign` after `volunteer` does not wait for them. A call
-        that has started returns the function's result or raises its exception, even if the leadership was lost.
+        In all other processes a call returns None, or raises NotHeld if `otherwise` is "raise". Inside a job or a
+        Celery task, which no other process would repeat, it raises NotHeld unless `otherwise` is "skip".
+
+        A parameter named `leadership` receives the `Leadership`. A transfer or a stop keeps the leadership until the
+        running calls have ended. `resign` does not wait for them. A call that has started returns the function's result
+        or raises its exception, even if the leadership was lost meanwhile.
 
         Put this decorator below any decorator that registers the function, such as a route. The `leadership` parameter
         follows the same rules as the `hold` parameter of `locked`.
@@ -798,9 +815,11 @@ class Coordinator:
         candidate campaigns when it has a run to start, and cannot receive a transfer before that. If the term ends
         just as a triggered run starts, that run fails.
 
-        None of this applies under `in_memory`, or if the job only calls a `leader_only` function. A skipped call then
-        counts as the job's success. The same can happen if a decorator in between does not use `functools.wraps`, or
-        calls the function on another thread without the caller's context.
+        In a process that does not serve, a manual run campaigns only for that call. The same applies in a process that
+        has hooks for the election but has not volunteered, and scheduled runs do not campaign there at all.
+
+        Under `in_memory`, a run that this decorator skips counts as a success. The job cannot see this decorator if one
+        in between does not use `functools.wraps`, so a skipped call then raises NotHeld.
 
         `lock_delay` is the same as for `lock`. Raises TypeError in the same cases as `locked`.
         """

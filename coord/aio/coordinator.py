@@ -419,7 +419,7 @@ class Coordinator:
         *,
         key: str | Callable[[], Any] = "",
         lock_per_key: bool = False,
-        on_busy: Literal["skip", "wait"] = "skip",
+        on_busy: Literal["skip", "wait"] | None = None,
         timeout: float | timedelta | None = -1,
         attempts: int | None = None,
         retry: float | timedelta = 60.0,
@@ -571,12 +571,20 @@ class Coordinator:
 
     @overload
     def leader_only(
-        self, name: str, *, otherwise: Literal["skip", "raise"] = "skip", lock_delay: float | timedelta | None = None
+        self,
+        name: str,
+        *,
+        otherwise: Literal["skip", "raise"] | None = None,
+        lock_delay: float | timedelta | None = None,
     ) -> AsyncLeaderDecorator[None]: ...
 
     @guesses.usage('@here.leader_only("name")')
     def leader_only(
-        self, name: str, *, otherwise: Literal["skip", "raise"] = "skip", lock_delay: float | timedelta | None = None
+        self,
+        name: str,
+        *,
+        otherwise: Literal["skip", "raise"] | None = None,
+        lock_delay: float | timedelta | None = None,
     ) -> AsyncLeaderDecorator[None]:
         """Decorate a coroutine function so that it runs only in the process that leads the election `name`.
 

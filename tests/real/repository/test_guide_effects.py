@@ -599,7 +599,7 @@ def test_a_worker_continues_only_after_the_migration(here, start, succeeds):
     first.send(succeeds)
     assert second.wait(code=0 if succeeds else 1) == ("continues\n" if succeeds else "")
     assert here.config.get("schema") == (7 if succeeds else None)
-    assert ("The migration is not done" in second.errors) != succeeds
+    assert ("its retry delay is not over" in second.errors) != succeeds
 
 
 @needs_promtool

@@ -149,7 +149,10 @@ class Lock:
     held if the exception skips the release.
     """
 
-    # Handles are created very often, so the fields that few of them change have their defaults here.
+    # Handles are created very often, so the fields that the constructor does not choose have their defaults here.
+    _transactions: AppTransactions | None = None
+    #: Whether the application chose the name, and it has one of coord's own prefixes.
+    _may_be_reserved = False
     _is_optional = False
     _value = b""
     #: The number of `__exit__` calls that could not be matched to a block.
@@ -209,9 +212,6 @@ class Lock:
         self._caller = caller_of(coordinator)
         self._key = self._caller, name
         self._until_commit = until_commit
-        self._transactions: AppTransactions | None = None
-        #: Whether the application chose the name, and it has one of coord's own prefixes.
-        self._may_be_reserved = False
         self._mutex = new_rlock()
         self._pid = os.getpid()
         #: The latest hold, which may not be granted yet, and the thread or task that requested it (None for a `with`
@@ -483,11 +483,8 @@ class Lock:
 
         This happens when all permits are held by blocks that cannot exit while this thread waits.
         """
-        rivals = [
-            block
-            for block in self._active_blocks()
-            if block.hold and not (self.shared and reentry.is_shared(block.hold))
-        ]
+        holding = [block for block in self._active_blocks() if block.hold]
+        rivals = [block for block in holding if not (self.shared and reentry.is_shared(block.hold))]
         if self.permits > 1:
             # A producer may take permits through separate handles, and pass them to threads that release them.
             rivals = [block for block in rivals if block.handle is self]

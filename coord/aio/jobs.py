@@ -265,7 +265,7 @@ async def execute(bridge: Bridge, job: JobSettings, run: JobInvocation, call: Ca
     try:
         run.limit_campaigns()
         report = await _execute(bridge, job, run, call)
-        if run.guards:
+        if run.campaign_limits:
             await bridge.call(run.end_campaigns, waits=True)
     finally:
         run.end_campaigns(waits=False)

@@ -102,7 +102,7 @@ class JobInvocation:
         #: The guard that has kept the run from starting, if nothing else would have.
         self._refusing_guard: Guard | None = None
         #: The results of `Guard.limit_campaign`.
-        self._campaign_limits: list[Callable[[bool], None]] = []
+        self.campaign_limits: list[Callable[[bool], None]] = []
         #: Whether the call waits for another worker's run.
         self.waits = False
         self.key = period.key
@@ -158,11 +158,11 @@ class JobInvocation:
         """Keep this run from making the process a candidate permanently, unless it should be one. Never blocks."""
         for guard in self.guards:
             if end := guard.limit_campaign(is_in_background=self.is_in_background, is_direct=self._has_direct_guard):
-                self._campaign_limits.append(end)
+                self.campaign_limits.append(end)
 
     def end_campaigns(self, waits: bool) -> None:
         """Undo `limit_campaigns`. Idempotent, and blocks only with `waits`."""
-        for end in self._campaign_limits:
+        for end in self.campaign_limits:
             end(waits)
 
     def passes_guards(self) -> bool:
@@ -195,7 +195,7 @@ class JobInvocation:
         return self.outcome != BUSY
 
     def refusal(self) -> CoordError:
-        """Return the error for a call that must not return, because its key is not done."""
+        """Return the error for a call that must not return, because its key is not done. Blocks to read the record."""
         store, period = self._store, self._period
         failure = f"{self._label}() did not run for key {self.key!r}, because"
         if self.outcome == BUSY:

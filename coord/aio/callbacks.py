@@ -13,12 +13,14 @@ import threading
 import weakref
 from collections import deque
 from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
 from contextvars import Context, ContextVar
 from functools import partial
 from inspect import isawaitable
 from typing import Any
 
 from coord._features.jobs.stacks import EVENT_LOOPS
+from coord._features.locks.left_calls import LeftCalls
 from coord._platform.callbacks import check_callable, check_ignored, discard, is_async
 from coord._platform.event_loops import (
     OverrunTimer,
@@ -30,6 +32,7 @@ from coord._platform.event_loops import (
 )
 from coord._platform.logs import Log
 from coord._platform.threads import RunningCallback, waiting_for_task
+from coord.aio.executors import tracking
 from coord.errors import ClosedError
 
 _log = Log("coord.host")
@@ -198,11 +201,13 @@ def block_on(
     what: str,
     cancel: threading.Event | None = None,
     overrun: OverrunTimer | None = None,
+    left: LeftCalls | None = None,
 ) -> Any:
     """Await `result` on `loop` and block the current thread until it completes. A non-awaitable is returned unchanged.
 
     cancel: an event that cancels the awaitable when it is set.
-    overrun: reports an awaitable that keeps running after that cancellation.
+    overrun: deals with an awaitable that keeps running after that cancellation.
+    left: receives the executor calls that the awaitable leaves running.
 
     Raises ClosedError if there is no event loop, or if the event loop closes.
     """
@@ -212,12 +217,13 @@ def block_on(
 
     async def run() -> Any:
         _hook.set((weakref.ref(this_task()), inbox))
-        return await result
+        with nullcontext() if left is None else tracking(left):
+            return await result
 
     def stop(task: asyncio.Task[Any]) -> None:
         cancel_task(task)
         if overrun is not None:
-            timer = overrun(task)
+            timer = overrun(task, None)
             task.add_done_callback(lambda task: timer.cancel())
 
     def start(loop: asyncio.AbstractEventLoop) -> None:

@@ -21,6 +21,8 @@ from coord._features.callables import Decorated
 from coord._features.jobs.definition import Schedule
 from coord._features.jobs.records import JobRun, check_flag
 from coord._features.jobs.schedule import INJECTED, declare
+from coord._features.locks.hold_state import state_of
+from coord._features.locks.left_calls import LeftCalls
 from coord._platform.callbacks import check_result
 from coord._platform.event_loops import schedule_on_loop
 from coord._platform.interrupts import interrupt_in
@@ -86,14 +88,16 @@ class AsyncSchedule(Schedule):
         def wait(awaitable: Awaitable[object]) -> None:
             exits: list[SystemExit] = []
             run.coroutine = weakref.ref(coroutine := _catch_exit(run, awaitable, exits))
-            try:
-                with run.holds.cancellable():
-                    block_on(coroutine, self._callbacks.event_loop, "schedule", hold.stopping, overrun_timer(hold))
-            except CancelledError:
-                hold.check()
-                raise
-            if exits:
-                raise exits.pop()
+            loop, left = self._callbacks.event_loop, LeftCalls(state_of(hold))
+            with left.awaited():
+                try:
+                    with run.holds.cancellable():
+                        block_on(coroutine, loop, "schedule", hold.stopping, overrun_timer(hold), left)
+                except CancelledError:
+                    hold.check()
+                    raise
+                if exits:
+                    raise exits.pop()
 
         work.run(self._bind(due, hold), partial(check_result, what="schedule"), wait, self.function.is_async)
 

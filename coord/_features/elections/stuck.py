@@ -15,6 +15,8 @@ from coord._features.calls.caller import Caller
 from coord._features.elections.leadership import Leadership, calls_of
 from coord._features.elections.term import Cause, State, Term
 from coord._features.jobs.stacks import stack_of
+from coord._features.locks.hold_state import state_of
+from coord._features.locks.left_calls import exempt_this_thread
 from coord._features.locks.lock import default_delay
 from coord._features.work_failures import STUCK_REPEAT_SECONDS, record_stuck
 from coord._platform import logs
@@ -53,6 +55,7 @@ class StuckWork:
 
     def await_release(self, term: Term) -> bool:
         """Block until the term has ENDED. Return False after `stop_timeout`, or immediately inside the term's work."""
+        _exempt_caller(term)
         if term.needs_this_thread():
             return False
         is_in_call = threading.get_ident() in calls_of(term.leadership).copy().values()
@@ -68,6 +71,7 @@ class StuckWork:
         """Block until the tasks have ended. Return False on timeout."""
         if term is None or not term.may_have_tasks:
             return True
+        _exempt_caller(term)
         if term.needs_this_thread() or term.loop.local.failure is not None:
             return False  # if the member has stopped, the lock is lost anyway
         if term.wait_until(lambda: not term.may_have_tasks, max(0.0, timeout)):
@@ -187,6 +191,11 @@ def _on_new_thread(term: Term, function: Callable[[], None]) -> None:
         executor = term.loop.executor(f"election {term.leadership.name} stopping")
         executor.run(function)
         executor.close()
+
+
+def _exempt_caller(term: Term) -> None:
+    """Let the term end without the current thread, if its async work has passed this call to an executor."""
+    exempt_this_thread(lambda hold: hold is state_of(term.leadership))
 
 
 def _stacks_of(term: Term) -> str:

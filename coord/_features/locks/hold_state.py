@@ -76,6 +76,22 @@ class HoldState:
     #: False for a leadership or a shard, which belongs to its campaign even in a `with` statement.
     is_plain_lock = True
 
+    # The following defaults are in the class, because each assignment in `__init__` slows every lock.
+
+    #: Why the lock was lost. See `Hold.on_lost` for the possible reasons.
+    reason = ""
+    #: The `next_moment` of the loss.
+    lost_at = -math.inf
+    #: A weak reference to the thread or task that has called `acquire`. None for a `with` block.
+    user: Callable[[], object] | None = None
+    _loss_message = ""
+    #: The due time of the current TTL timer. Timers that were set for another time do nothing.
+    _timer_due = math.inf
+    #: `stopping` was set by `ask_to_stop`, so the hold is not overdue.
+    _was_asked_to_stop = False
+    #: Only `release_after_calls` may release the lock.
+    _is_left_to_calls = False
+
     def __init__(
         self,
         noun: str,
@@ -97,10 +113,6 @@ class HoldState:
         if ttl is not None:
             self.request.own_lease = HoldLease(ttl, loop.clock(), loop.engine.options)
             self.request.notify = partial(self._notify_with_ttl, notify)
-        #: Why the lock was lost. See `Hold.on_lost` for the possible reasons.
-        self.reason = ""
-        #: The `next_moment` of the loss.
-        self.lost_at = -math.inf
         #: The flags behind the events `Hold.lost` and `Hold.stopping`. Unlike `was_lost`, the flag `lost` is also set
         #: for a leadership that was released.
         self.lost = Flag()
@@ -110,10 +122,7 @@ class HoldState:
         #: The phase after the end. The first `setdefault` wins. A mutex could block the loop's thread if a signal
         #: handler interrupted the thread that holds it.
         self._end: dict[str, list[Phase]] = {}
-        self._loss_message = ""
         self._callbacks: deque[Callable[[str], object]] = deque()
-        #: The due time of the current TTL timer. Timers that were set for another time do nothing.
-        self._timer_due = math.inf
 
     # -- reading
 
@@ -154,6 +163,15 @@ class HoldState:
         if self._end or lease is None or not lease.is_valid(now):
             return False
         return (request.own_lease is None or now < request.until) and os.getpid() == self._pid
+
+    def is_unprotected(self) -> bool:
+        """Return whether another process may get the lock, although the application has not released it."""
+        if self.phase in (Phase.RELEASED, Phase.GIVEN_UP):
+            return False
+        if self.was_lost and self.reason not in _STOP_REASONS:
+            return True
+        now = self.loop.clock()
+        return bool(self.request.ended) or not self.lease.is_valid(now) or now >= self.request.until
 
     def awaits_block(self, loop: Loop) -> bool:
         """Return whether the session of `loop` must last for as long as the block of this hold is open."""
@@ -220,6 +238,8 @@ class HoldState:
         """Withdraw the request in the background, or release the lock if it was already granted. Idempotent."""
         if self._pid != os.getpid():
             return  # the hold belongs to the parent process
+        if self._is_left_to_calls:
+            return
         self.end_as(Phase.GIVEN_UP)
         if self.was_lost:
             self._end["how"][0] = Phase.LOST
@@ -227,6 +247,28 @@ class HoldState:
             self.request.promises.clear()
         if self.request.state != OVER:
             self.loop.post(partial(self.loop.local.requests.abandon, self.request))
+
+    def leave_to_calls(self) -> bool:
+        """End the hold for the application, but keep the lock until `release_after_calls`.
+
+        Returns False, and does nothing, if the hold is lost, overdue or released.
+        """
+        if not self.stopping.is_set and self.end_as(Phase.RELEASED):
+            self.ask_to_stop()
+        elif self.phase is not Phase.KEPT:
+            return False
+        self._is_left_to_calls = True
+        return True
+
+    def release_after_calls(self) -> None:
+        self._is_left_to_calls = False
+        self.withdraw_or_release()
+
+    def ask_to_stop(self) -> None:
+        """Set `stopping` for the threads that the work has left running. The lock is not at risk."""
+        if not self.stopping.is_set:
+            self._was_asked_to_stop = True
+            self.stopping.set()
 
     def release_if_kept(self) -> None:
         if self.phase is Phase.KEPT:
@@ -258,7 +300,7 @@ class HoldState:
 
     def lose_if_overdue(self) -> None:
         """Lose an overdue hold whose work has stopped. That work is unfinished, even if the lease has recovered."""
-        if self.stopping.is_set and not self._end and self._pid == os.getpid():
+        if self.stopping.is_set and not self._was_asked_to_stop and not self._end and self._pid == os.getpid():
             self.lose(LAPSED, _OVERDUE)
             self.loop.post(partial(self.loop.local.requests.lapse, self.request))
 

@@ -1,0 +1,122 @@
+"""The executor calls that a cancellation has left running under a hold.
+
+Cancelling a task does not stop the thread that it awaits, so the hold must outlast the task. `coord.aio.executors`
+finds these calls. This module does not import asyncio, because synchronous stops use it too.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Iterator
+from concurrent import futures
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import Any
+
+from coord._features.locks.hold_state import HoldState
+
+#: Seconds between two checks of the hold during a wait for its calls.
+_POLL_SECONDS = 0.05
+
+#: The call that each thread is running.
+_running: dict[int, ExecutorCall] = {}
+
+
+class ExecutorCall:
+    """One call of `run_in_executor` under the holds of `owners`."""
+
+    def __init__(self, owners: list[LeftCalls]) -> None:
+        self.owners = owners
+        #: Done when the function has ended, or can no longer start.
+        self.future: futures.Future[Any] = futures.Future()
+        #: The function's thread if that is known, and otherwise the event loop's thread.
+        self.thread = threading.get_ident()
+
+    def run(self, function: Callable[..., Any], /, *arguments: Any) -> Any:
+        """Call `function` on the executor's thread, unless the call was cancelled."""
+        if not self.future.set_running_or_notify_cancel():
+            return None
+        self.thread = threading.get_ident()
+        try:
+            _running[self.thread] = self
+            return function(*arguments)
+        finally:
+            _running.pop(self.thread, None)
+            self.future.set_result(None)
+
+    def leave(self) -> None:
+        """Record that the wait for this call was cancelled."""
+        if not self.future.cancel():
+            for owner in self.owners:
+                owner.add(self)
+
+
+class LeftCalls:
+    """The calls that one block or function has left running. Any thread may use it, and only `wait` blocks."""
+
+    def __init__(self, hold: HoldState) -> None:
+        self.hold = hold
+        #: The calls that are still running. Iterate over a copy.
+        self.calls: dict[ExecutorCall, None] = {}
+        self._is_closed = False
+        self._at_end: list[Callable[[], object]] = []
+
+    def add(self, call: ExecutorCall) -> None:
+        if not self._is_closed:
+            self.calls[call] = None
+            call.future.add_done_callback(partial(self.discard, call))
+            if self not in call.owners:  # `exempt_this_thread` has just run
+                self.discard(call)
+
+    def discard(self, call: ExecutorCall, future: object = None) -> None:
+        self.calls.pop(call, None)
+        self._check_end()
+
+    def close(self) -> None:
+        """Accept no further calls, because the block or function has ended."""
+        self._is_closed = True
+
+    @property
+    def keeps_hold(self) -> bool:
+        return bool(self.calls) and not self.hold.has_ended
+
+    def ask_to_stop(self) -> bool:
+        """Set `stopping` if calls keep the hold, and return whether they do."""
+        if keeps_hold := self.keeps_hold:
+            self.hold.ask_to_stop()
+        return keeps_hold
+
+    def wait(self) -> None:
+        """Block until the calls or the hold have ended."""
+        while self.keeps_hold:
+            futures.wait([call.future for call in self.calls.copy()], _POLL_SECONDS)
+
+    @contextmanager
+    def awaited(self) -> Iterator[None]:
+        """Call `wait` after the block. If the block fails, first ask the calls to stop, as its failure would have."""
+        try:
+            yield
+        except BaseException:
+            self.ask_to_stop()
+            raise
+        finally:
+            self.wait()
+
+    def then(self, act: Callable[[], object]) -> None:
+        """Call `act` once, on any thread, when no call is left. Call `close` first."""
+        self._at_end.append(act)
+        self._check_end()
+
+    def _check_end(self) -> None:
+        if not self.calls:
+            with suppress(IndexError):
+                self._at_end.pop()()
+
+
+def exempt_this_thread(is_ending: Callable[[HoldState], bool]) -> None:
+    """Do not keep the selected holds for the current thread's call, because that call is waiting for their end."""
+    if (call := _running.get(threading.get_ident())) is not None:
+        exempt = [owner for owner in call.owners if is_ending(owner.hold)]
+        call.owners = [owner for owner in call.owners if owner not in exempt]
+        for owner in exempt:
+            owner.discard(call)

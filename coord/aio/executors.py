@@ -1,0 +1,130 @@
+"""Finds the calls of `run_in_executor` and `asyncio.to_thread` whose wait is cancelled under a hold.
+
+asyncio does not reveal them, so the method is wrapped on the event loop's instance. A default executor of our own would
+replace the application's, and would miss the other executors.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import weakref
+from collections.abc import Callable, Iterator
+from concurrent.futures import Executor, Future, ThreadPoolExecutor
+from contextlib import contextmanager
+from contextvars import Context, ContextVar
+from functools import partial
+from inspect import iscoroutinefunction, ismethod
+from typing import Any
+
+from coord._features.locks.left_calls import ExecutorCall, LeftCalls
+
+#: A marker for each block and function around the running code. Child tasks inherit it, as those of `gather` must. A
+#: marker is emptied at the end of its block, which may happen in another context.
+_markers: ContextVar[tuple[list[LeftCalls], ...]] = ContextVar("coord.executors", default=())
+
+
+def track(left: LeftCalls) -> Callable[[], None]:
+    """Add the cancelled calls of this context and its later copies to `left`, until the returned function is called."""
+    loop = asyncio.get_running_loop()
+    attributes = getattr(loop, "__dict__", {})  # a loop without attributes cannot be wrapped
+    if not isinstance(earlier := attributes.get("run_in_executor"), _RunInExecutor):
+        attributes["run_in_executor"] = _RunInExecutor(loop, earlier)
+    marker = [left]
+    _markers.set((*filter(None, _markers.get()), marker))
+
+    def end() -> None:
+        marker.clear()
+        left.close()
+
+    return end
+
+
+@contextmanager
+def tracking(left: LeftCalls) -> Iterator[None]:
+    """Apply `track` to a block."""
+    end = track(left)
+    try:
+        yield
+    finally:
+        end()
+
+
+class _RunInExecutor:
+    """Replaces `run_in_executor` of one event loop. Outside a hold, it passes each call on unchanged."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, earlier: Callable[..., Any] | None) -> None:
+        """`earlier` is another library's replacement of the method, if there is one."""
+        self._loop = weakref.ref(loop)  # a cycle would delay the end of the tasks of a dropped loop
+        self._earlier = earlier
+
+    def __call__(self, executor: Executor | None, func: Callable[..., Any], *arguments: Any) -> Any:
+        if (loop := self._loop()) is None:
+            raise RuntimeError("Event loop is closed")
+        original: Callable[..., Any] = self._earlier or partial(type(loop).run_in_executor, loop)
+        owners = [left for marker in _markers.get() for left in marker[:]]
+        if not owners or _is_exempt(func, loop):
+            return original(executor, func, *arguments)
+        call = ExecutorCall(owners)
+        if executor is None or type(executor) is ThreadPoolExecutor:
+            return _Outcome(original(executor, partial(call.run, func), *arguments), call)
+        # Other executors may pickle the function.
+        return _Outcome(original(_Recorder(executor, call), func, *arguments), call)
+
+
+def _is_exempt(function: Any, loop: asyncio.AbstractEventLoop) -> bool:
+    """Return whether `function` is not the application's work, or is invalid so that asyncio may have to reject it."""
+    if not callable(function) or iscoroutinefunction(function):
+        return True
+    while isinstance(function, partial):
+        is_in_context = isinstance(getattr(function.func, "__self__", None), Context) and function.args
+        function = function.args[0] if is_in_context else function.func
+    if ismethod(function):
+        # In debug mode, the loop looks names up in a method of its own.
+        return function.__self__ is loop or (function.__module__ or "").startswith("coord.")
+    return function is socket.getaddrinfo or function is socket.getnameinfo
+
+
+class _Recorder(Executor):
+    """Submits one call to `executor`, and records its future."""
+
+    def __init__(self, executor: Executor, call: ExecutorCall) -> None:
+        self._executor = executor
+        self._call = call
+
+    def submit(self, fn: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Future[Any]:
+        self._call.future = self._executor.submit(fn, *arguments, **keywords)
+        return self._call.future
+
+
+class _Outcome(asyncio.Future[Any]):
+    """Mirrors the future of a call, and notices if it is cancelled after something has started to wait for it."""
+
+    def __init__(self, source: asyncio.Future[Any], call: ExecutorCall) -> None:
+        super().__init__(loop=source.get_loop())
+        self._source: asyncio.Future[Any] | None = source
+        self._call = call
+        self._is_awaited = False
+        source.add_done_callback(self._copy)
+
+    def add_done_callback(self, fn: Any, /, **keywords: Any) -> None:
+        self._is_awaited = True  # tasks, `gather` and `wait_for` all wait in this way
+        super().add_done_callback(fn, **keywords)
+
+    def cancel(self, msg: Any = None) -> bool:
+        if not super().cancel(msg):
+            return False
+        if self._source is not None:
+            self._source.cancel()
+            if self._is_awaited:
+                self._call.leave()
+        return True
+
+    def _copy(self, source: asyncio.Future[Any]) -> None:
+        self._source = None
+        if source.cancelled():
+            self.cancel()
+            return
+        error = source.exception()
+        if not self.done():
+            self.set_result(source.result()) if error is None else self.set_exception(error)

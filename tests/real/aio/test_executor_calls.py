@@ -1,0 +1,359 @@
+"""A hold outlasts a task that is cancelled while it awaits a call on an executor."""
+
+import asyncio
+import socket
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager, suppress
+
+import pytest
+
+import coord
+from coord._records.names import election_lock, job_lock
+from real.aio.support import lose_session, one, run, soon
+from support.waiting import MAX_WAIT
+
+CALLS = ["block", "locked", "once", "lead", "run", "leader_only"]
+BACKGROUND = ["on_elected", "schedule", "shards"]
+
+
+class Step:
+    """A blocking step that lasts until the test ends it."""
+
+    def __init__(self):
+        self.started = threading.Event()
+        self.may_end = threading.Event()
+        self.is_cancelled = False
+        self.hold = None
+        self.task = None
+
+    def __call__(self):
+        self.started.set()
+        self.may_end.wait(2 * MAX_WAIT)
+
+    async def work(self, hold):
+        if self.hold is None:
+            self.hold, self.task = hold, asyncio.current_task()
+            try:
+                await asyncio.to_thread(self)
+            except asyncio.CancelledError:
+                self.is_cancelled = True
+                raise
+        return True
+
+
+@asynccontextmanager
+async def stepping():
+    step = Step()
+    async with one() as here:
+        try:
+            yield here, step
+        finally:
+            step.may_end.set()
+
+
+async def start(here, kind, work, **options):
+    async def under_hold(hold):
+        return await work(hold)
+
+    async def under_leadership(leadership):
+        return await work(leadership)
+
+    if kind == "block":
+        async with here.lock("mail", **options) as hold:
+            await work(hold)
+    elif kind == "locked":
+        await here.locked("mail", **options)(under_hold)()
+    elif kind == "once":
+        await here.once("mail", key="k", **options)(under_hold)()
+    elif kind == "schedule":
+        here.schedule("mail", 1, **options)(under_hold)
+    elif kind == "lead":
+        async with here.election("mail", **options).lead() as leadership:
+            await work(leadership)
+    elif kind == "run":
+        await here.election("mail", **options).run(work)
+    elif kind == "leader_only":
+        call = here.leader_only("mail", **options)(under_leadership)
+        while not await call():
+            await asyncio.sleep(0.01)
+    elif kind == "shards":
+        here.shards("mail", count=1, **options).on_assigned(work)
+    else:
+        election = here.election("mail", **options)
+        election.on_elected(under_leadership)
+        election.volunteer()
+
+
+def holders(here, name):
+    return here.sync._caller.view.lock(name).holders
+
+
+async def stays_held(here, name):
+    await asyncio.sleep(0.1)  # leaves time for a wrong release
+    return bool(await here.call(holders, here, name))
+
+
+async def cancel(task):
+    task.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await task
+
+
+@pytest.mark.parametrize("kind", ["block", "locked", "once", "lead", "run"])
+def test_a_cancelled_call_ends_immediately_and_releases_when_its_thread_returns(kind):
+    async def main():
+        async with stepping() as (here, step):
+            task = asyncio.create_task(start(here, kind, step.work))
+            await soon(step.started.is_set)
+            await cancel(task)
+            name = step.hold._request.name
+            assert step.hold.stopping.is_set()
+            assert await stays_held(here, name)
+            step.may_end.set()
+            await soon(lambda: not holders(here, name))
+            assert not step.hold._state.was_lost
+
+    run(main())
+
+
+@pytest.mark.parametrize("kind", BACKGROUND)
+def test_a_crash_asks_the_thread_to_stop_and_waits_for_it(kind):
+    async def main():
+        async def work(hold):
+            if step.hold is None:
+                child = asyncio.create_task(step.work(hold))
+                await soon(step.started.is_set)
+                await cancel(child)
+                raise ValueError("crash")
+
+        async with stepping() as (here, step):
+            await start(here, kind, work)
+            await soon(lambda: step.hold and step.hold.stopping.is_set())
+            await asyncio.sleep(0.1)
+            assert step.hold.held()
+            step.may_end.set()
+            await soon(lambda: not step.hold.held())
+            assert not step.hold._state.was_lost
+
+    run(main())
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+@pytest.mark.parametrize("kind", CALLS + BACKGROUND)
+def test_a_stop_waits_for_the_thread(kind, is_cancelled):
+    async def main():
+        async with stepping() as (here, step):
+            task = asyncio.create_task(start(here, kind, step.work))
+            await soon(step.started.is_set)
+            if is_cancelled:
+                step.task.cancel()
+                await soon(lambda: step.is_cancelled)
+            stop = asyncio.create_task(here.stop())
+            if kind in ("block", "locked", "lead", "run", "on_elected", "shards"):
+                await soon(lambda: step.is_cancelled)
+            await asyncio.sleep(0.1)
+            assert not stop.done() and step.hold._request.is_in_use
+            step.may_end.set()
+            await stop
+            await asyncio.gather(task, return_exceptions=True)
+
+    run(main())
+
+
+@pytest.mark.parametrize("kind", ["block", "once", "lead", "leader_only", "on_elected"])
+def test_the_end_of_the_grace_period_ends_the_wait(kind):
+    async def main():
+        async with stepping() as (here, step):
+            task = asyncio.create_task(start(here, kind, step.work))
+            await soon(step.started.is_set)
+            step.task.cancel()
+            await here.stop(0.2)
+            await asyncio.gather(task, return_exceptions=True)
+
+    run(main())
+
+
+@pytest.mark.parametrize("kind", CALLS + BACKGROUND)
+def test_a_lost_lease_ends_the_hold(kind):
+    async def main():
+        async with stepping() as (here, step):
+            task = asyncio.create_task(start(here, kind, step.work, lock_delay=0))
+            await soon(step.started.is_set)
+            lose_session(here)
+            await soon(lambda: step.is_cancelled and not step.hold._request.is_in_use)
+            with suppress(coord.LockLost, coord.LeadershipLost):
+                await task
+            await here.stop(2 * MAX_WAIT)  # does not wait for the thread
+
+    run(main())
+
+
+def test_the_time_limit_ends_a_job_that_waits_for_its_thread():
+    async def main():
+        async with stepping() as (here, step):
+            task = asyncio.create_task(start(here, "once", step.work, time_limit=0.5, lock_delay=0))
+            while not (step.started.is_set() or task.done()):
+                await asyncio.sleep(0.01)
+            task.cancel()
+            await asyncio.gather(task, return_exceptions=True)
+            await soon(lambda: not holders(here, job_lock("mail")))
+
+    run(main())
+
+
+def test_a_job_that_has_timed_out_records_its_failure_after_the_thread():
+    async def main():
+        async with stepping() as (here, step):
+
+            @here.once("mail", key="k", attempts=1)
+            async def job(hold):
+                child = asyncio.create_task(step.work(hold))
+                await soon(step.started.is_set)
+                await cancel(child)
+                raise TimeoutError
+
+            with pytest.raises(TimeoutError):
+                await job()
+            assert await stays_held(here, job_lock("mail"))
+            assert step.hold.stopping.is_set()
+            step.may_end.set()
+            await soon(lambda: not holders(here, job_lock("mail")))
+            records = await here.config.items("coord/")
+            assert "TimeoutError" in repr(records)
+
+    run(main())
+
+
+def test_a_candidate_leads_again_after_the_thread_of_its_previous_block():
+    async def main():
+        async def lead():
+            async with election.lead() as leadership:
+                await step.work(leadership)
+
+        async with stepping() as (here, step):
+            election = here.election("mail")
+            task = asyncio.create_task(lead())
+            await soon(step.started.is_set)
+            await cancel(task)
+            assert not election.is_leader
+            with pytest.raises(coord.LockTimeout, match="previous term"):
+                async with election.lead(0.01):
+                    pass
+            task = asyncio.create_task(lead())
+            step.may_end.set()
+            await task
+
+    run(main())
+
+
+class OtherExecutor(ThreadPoolExecutor):
+    """Stands for a process pool, which must get the function itself."""
+
+    def submit(self, fn, /, *arguments):
+        assert isinstance(fn, Step)
+        return super().submit(fn, *arguments)
+
+
+@pytest.mark.parametrize("kind", [ThreadPoolExecutor, OtherExecutor])
+def test_a_call_on_any_executor_and_in_a_child_task_counts(kind):
+    async def main():
+        async def work(hold):
+            call = asyncio.get_running_loop().run_in_executor(pool, step)
+            await asyncio.gather(asyncio.wait_for(call, MAX_WAIT), asyncio.Event().wait())
+
+        with kind(1) as pool:
+            async with stepping() as (here, step):
+                task = asyncio.create_task(start(here, "block", work))
+                await soon(step.started.is_set)
+                await cancel(task)
+                assert await stays_held(here, "mail")
+                step.may_end.set()
+                async with here.lock("mail"):
+                    pass
+
+    run(main())
+
+
+@pytest.mark.parametrize("call", ["unawaited", "unawaited and cancelled", "queued", "lookup", "coord"])
+def test_exempt_calls_keep_no_lock(call, monkeypatch):
+    async def main():
+        loop = asyncio.get_running_loop()
+        with ThreadPoolExecutor(1) as pool:
+            async with stepping() as (here, step):
+                async with here.lock("mail"):
+                    if call == "lookup":
+                        monkeypatch.setattr(socket, "getaddrinfo", lambda *arguments: step())
+                        task = asyncio.create_task(loop.getaddrinfo("localhost", 1))
+                    elif call == "coord":
+                        watch = here.sync.config.watch("none/")
+                        task = asyncio.create_task(asyncio.to_thread(watch.__next__))
+                        await asyncio.sleep(0.05)
+                        step.started.set()
+                    else:
+                        task = loop.run_in_executor(pool, step)
+                    await soon(step.started.is_set)
+                    if call == "queued":
+                        with pytest.raises(asyncio.TimeoutError):
+                            await asyncio.wait_for(loop.run_in_executor(pool, pytest.fail), 0.01)
+                    elif call != "unawaited":
+                        task.cancel()
+                        await asyncio.sleep(0)
+                assert not await here.lock("mail").locked()
+
+    run(main())
+
+
+def test_results_and_exceptions_of_calls_are_unchanged():
+    async def main():
+        loop = asyncio.get_running_loop()
+        async with one() as here, here.lock("mail"):
+            assert await asyncio.to_thread(int, "10", base=2) == 2
+            assert await loop.run_in_executor(executor=None, func=list) == []
+            with pytest.raises(ValueError, match="invalid literal"):
+                await loop.run_in_executor(None, int, "x")
+
+    run(main())
+
+
+@pytest.mark.parametrize("kind", ["lead", "on_elected"])
+@pytest.mark.parametrize("how", ["resign", "stop"])
+def test_a_thread_that_ends_its_own_term_is_not_awaited(kind, how):
+    async def main():
+        async def work(leadership):
+            await asyncio.to_thread(lambda: results.append(election.sync.resign() if how == "resign" else stop()))
+
+        def stop():
+            here.sync.stop(4 * MAX_WAIT)
+            return True
+
+        async with one() as here:
+            election = here.election("mail", stop_timeout=4 * MAX_WAIT)
+            if kind == "lead":
+                with pytest.raises(coord.LeadershipLost):
+                    async with election.lead() as leadership:
+                        await work(leadership)
+            else:
+                election.on_elected(work)
+                election.volunteer()
+            await soon(lambda: results)
+
+    results = []
+    run(main())
+    assert results == [True]
+
+
+def test_a_resignation_waits_for_the_thread_of_a_hook():
+    async def main():
+        async with stepping() as (here, step):
+            election = here.election("mail")
+            election.on_elected(lambda leadership: step.work(leadership))
+            election.volunteer()
+            await soon(step.started.is_set)
+            resignation = asyncio.create_task(election.resign())
+            await soon(lambda: step.is_cancelled)
+            assert await stays_held(here, election_lock("mail"))
+            step.may_end.set()
+            assert await resignation
+
+    run(main())

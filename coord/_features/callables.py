@@ -20,7 +20,7 @@ from typing import Any, NoReturn, Protocol
 
 from coord._features.running.skips import Skipper
 from coord._features.shown_signature import ShownSignature, has_strings, hide_annotations, signature_of
-from coord._features.usage import misuse
+from coord._features.usage import decorator_order, misuse
 from coord._platform.callbacks import check_callable, check_result, check_sync, implementation, is_async, name_of
 
 #: The name of a lock or job: a literal string, or a function of the call's arguments.
@@ -81,14 +81,12 @@ class Decorated:
         name: Name = "",
         *,
         asynchronous: bool = False,
-        may_skip: bool = True,
     ) -> None:
-        """Validate `fn`, and raise TypeError if the decorator cannot run it. Warn if `name` looks like a template.
+        """Validate `fn`, and raise TypeError if the decorator cannot run it, or if `name` is a template.
 
         decorator: the decorator's name, for messages.
         injected: the parameters that the decorator supplies if `fn` declares them.
         asynchronous: the wrapper uses `call_async`, so `fn` may be a coroutine function.
-        may_skip: the wrapper can return None without calling `fn`.
         """
         self._method_type = type(fn) if isinstance(fn, classmethod | staticmethod) else None
         self._fn: Callable[..., Any] = fn.__func__ if self._method_type else fn
@@ -104,8 +102,7 @@ class Decorated:
         #: Whether no other decorator is above the outermost guard. Such a decorator may lead for only one call.
         self.has_direct_guard = _is_guard(self._fn)
         declared = signature_of(self._fn)
-        (misuse.record_registered if decorator == "schedule" else misuse.record_guarded)(self._fn)
-        self._wraps_generator = misuse.wraps_generator(self._fn)
+        self._wraps_generator = decorator_order.wraps_generator(self._fn)
         #: The argument for the signature's `self`, if a framework has bound it and calls therefore omit it.
         self._omitted = _omitted_instance(self._fn, declared)
         self._injected = _injection_points(declared, injected, self.label, len(self._omitted))
@@ -122,7 +119,9 @@ class Decorated:
             check_sync(name, f"{decorator}(name=...)")
             self._name_signature = signature_of(name)
         else:
-            _warn_of_template(name, declared, decorator)
+            _refuse_template(name, declared, decorator)
+        if decorator != "schedule":
+            decorator_order.record_guarded(self._fn)
 
     def add_skipper(self, reason: str) -> Skipper:
         """Tell the jobs above this decorator that it may skip the function, and return its record of that."""
@@ -236,6 +235,9 @@ class Decorated:
             setattr(wrapper, _GUARDS, self.guards)
         if self.skippers:
             setattr(wrapper, _SKIPPERS, self.skippers)
+        if self._decorator == "schedule":
+            # Not the function below, which may also be the function of another job.
+            decorator_order.record_registered(wrapper)
         if self._decorator == "leader_only":
             setattr(wrapper, _GUARD_ID, id(wrapper))
         # Celery checks calls against an explicit signature, although another decorator may supply an argument.
@@ -268,7 +270,7 @@ class Decorated:
                 named[name] = values[name]
         result = self._fn(*positional, **named)
         if self._wraps_generator:
-            misuse.check_generator_result(result, self.label)
+            decorator_order.refuse_context_manager(result, self.label)
         if result is not None and self._decorator == "locked":
             misuse.check_locked_result(result, self.label)
         return result
@@ -461,11 +463,15 @@ def _warn_of_blocking(fn: Callable[..., Any], decorator: str) -> None:
         )
 
 
-def _warn_of_template(name: str, declared: Signature, decorator: str) -> None:
+def _refuse_template(name: str, declared: Signature, decorator: str) -> None:
     parameters = declared.parameters
     if any(field in parameters or (parameters and not field) for field in _FIELD.findall(name)):
-        warnings.warn(
-            f"The name {name!r} passed to {decorator} is not formatted, so all calls share the same name. To derive "
-            'the name from the arguments, pass a function, such as `lambda customer: f"customer/{customer}"`.',
-            stacklevel=4,
+        remedy = "Pass a name without a placeholder."
+        if decorator in ("locked", "once"):
+            remedy = (
+                "To derive the name from the arguments, pass a function, such as "
+                f'`lambda customer: f"customer/{{customer}}"`. To keep the literal name, pass `lambda: {name!r}`.'
+            )
+        raise TypeError(
+            f"The name {name!r} passed to {decorator} is not formatted, so all calls would share that name. {remedy}"
         )

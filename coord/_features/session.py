@@ -16,7 +16,7 @@ from coord._client.lease import Lease
 from coord._durations import in_seconds
 from coord._features.calls.caller import Caller, HasCaller, caller_of
 from coord._features.running.recording import record_loss_hook, record_session_id, record_state
-from coord._features.usage import misuse
+from coord._features.usage import decorator_order
 from coord._platform.callbacks import check_ignored, check_sync
 from coord._platform.logs import Log
 
@@ -79,7 +79,7 @@ class Session:
         an async function.
         """
         check_sync(fn, "session.on_change")
-        misuse.record_registered(fn)
+        decorator_order.record_registered(fn)
         record_loss_hook()
 
         def watch(loop: Loop) -> None:

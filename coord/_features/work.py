@@ -135,7 +135,7 @@ class WorkCall:
         """Call `hook(leadership, *arguments)` like `run`. `what` names the hook in error messages."""
 
         def validate(result: object) -> None:
-            misuse.check_generator_result(result, name_of(hook))
+            misuse.check_hook_result(result, name_of(hook))
             check_ignored(result, what)
 
         if isinstance(hook, AsyncHook):

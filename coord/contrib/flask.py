@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from flask import Blueprint, current_app, request
 
 from coord._features.calls.caller import CallerVar, caller_of
-from coord._features.usage import misuse
+from coord._features.usage import decorator_order
 from coord._features.work import add_weak_wrapper
 from coord._platform import forks
 from coord._process import frameworks, server
@@ -47,6 +47,8 @@ class Coord:
 
     Each run has its own application context. An exception in one of the application's teardown functions fails the
     run, because that function may be committing the run's work.
+
+    If `locked`, `leader_only` or `once` is above a view's route, each request of that view raises TypeError.
     """
 
     def __init__(self, here: Handle, app: Flask | None = None) -> None:
@@ -68,7 +70,6 @@ class Coord:
         any application always runs in an application context.
         """
         self._app = app
-        self._has_checked_views = False
         app.extensions["coord"] = self
         add_weak_wrapper(self._caller, self._app_context)
         _LATEST.set(self._caller, self)
@@ -91,10 +92,7 @@ class Coord:
         return serve_and_run
 
     def _on_request(self, endpoint: object, values: object) -> None:
-        if not self._has_checked_views:
-            self._has_checked_views = True
-            for view in current_app.view_functions.values():
-                misuse.record_registered(view)
+        decorator_order.check_unguarded(current_app.view_functions.get(endpoint))
         on_request(self._caller, request.environ)
 
 

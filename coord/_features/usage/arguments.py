@@ -2,20 +2,28 @@
 
 from __future__ import annotations
 
+import re
 from datetime import timedelta
 
 from coord._durations import in_seconds
-from coord._features.usage import misuse
 from coord._platform.strings import plain
 from coord.errors import ConfigurationError
 
 FOREVER = float("inf")
 #: The maximum size of the name of a job, counter, party or barrier, in UTF-8 bytes.
 NAME_BYTES_MAX = 200
+_ADDRESS = re.compile(r"<\S.* at 0x[0-9a-fA-F]+[>;]")
 
 
-def check_name(name: object, kind: str, max_bytes: int) -> str:
-    """Return `name` as a plain str. Raises TypeError or ConfigurationError if it is invalid, empty or too long."""
+class _AddressError(ConfigurationError, TypeError):
+    """An object was formatted into a name. Commands report it like any other invalid name."""
+
+
+def check_name(name: object, kind: str, max_bytes: int, *, is_stored: bool = False) -> str:
+    """Return `name` as a plain str. Raises TypeError or ConfigurationError if it is invalid, empty or too long.
+
+    is_stored: the name selects existing data for removal, so it may contain an object's address.
+    """
     if not isinstance(name, str):
         raise TypeError(f"the {kind} name must be a str, not {type(name).__name__}")
     if type(name) is not str:
@@ -30,9 +38,18 @@ def check_name(name: object, kind: str, max_bytes: int) -> str:
         raise ConfigurationError(
             f"The {kind} name has {length} bytes in UTF-8, but it must have 1 to {max_bytes} bytes."
         )
-    if " at 0x" in name:
-        misuse.check_address(name, f"{kind} name")
+    if " at 0x" in name and not is_stored:
+        check_address(name, f"{kind} name")
     return name
+
+
+def check_address(name: str, what: str) -> None:
+    """Raise TypeError if `name` contains the default representation of an object."""
+    if _ADDRESS.search(name):
+        raise _AddressError(
+            f"The {what} {name!r} contains an object's address, so it would differ for each object and process, and "
+            'exclude nothing. Use a stable value, as in f"account/{account.id}".'
+        )
 
 
 def check_number(name: str, value: object, low: int, high: int) -> None:

@@ -1,20 +1,19 @@
 """Warns about plausible calls that are accepted, but do not do what their author meant.
 
-The calls keep their behaviour, because programs may rely on it. `guesses` covers the mistakes that raise an error.
+`arguments`, `decorator_order` and `guesses` cover the mistakes that raise an error.
 """
 
 from __future__ import annotations
 
-import re
 import sys
 from concurrent.futures import Future
-from contextlib import AsyncContextDecorator, ContextDecorator, suppress
+from contextlib import AsyncContextDecorator, ContextDecorator
 from contextvars import ContextVar
-from inspect import isasyncgenfunction, isgenerator, isgeneratorfunction, ismethod
+from inspect import isgenerator
 from typing import Any, TypeVar
-from weakref import WeakValueDictionary
 
-from coord._platform.callbacks import name_of
+from coord._features.usage.arguments import check_address as check_address
+from coord._features.usage.decorator_order import record_registered as record_registered
 from coord._platform.green_threads import is_gevent_patched
 from coord._platform.logs import Log
 from coord._platform.modules import imported
@@ -38,62 +37,16 @@ def warn(kind: str, message: str, *arguments: object) -> None:
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# Decorators. A function that is both guarded and registered runs without its guard. Either can come first.
-
-#: By id, because a callable object may be unhashable.
-_guarded: WeakValueDictionary[int, Any] = WeakValueDictionary()
-_registered: WeakValueDictionary[int, Any] = WeakValueDictionary()
-#: A mock or a proxy can have an endless chain of `__wrapped__`.
-_LAYERS_MAX = 20
+# Decorators and hooks.
 
 
-def _function_of(fn: Any) -> Any:
-    return fn.__func__ if ismethod(fn) else fn
-
-
-def _layers(fn: Any) -> list[Any]:
-    """Return `fn`, and the functions that it wraps."""
-    layers = [_function_of(fn)]
-    while len(layers) < _LAYERS_MAX and (inner := getattr(layers[-1], "__wrapped__", None)) is not None:
-        layers.append(_function_of(inner))
-    return layers
-
-
-def record_guarded(fn: object) -> None:
-    """Record that `locked`, `leader_only` or `once` has wrapped `fn`."""
-    for layer in _layers(fn):
-        _record(layer, _guarded, _registered)
-
-
-def record_registered(fn: object) -> None:
-    """Record that coord or a framework calls `fn` directly, as a hook, schedule, route or task."""
-    _record(_function_of(fn), _registered, _guarded)
-
-
-def _record(fn: Any, records: WeakValueDictionary[int, Any], others: WeakValueDictionary[int, Any]) -> None:
-    with suppress(TypeError):  # it does not support weak references
-        records[id(fn)] = fn
-    if id(fn) in others:
-        warn(
-            "order",
-            "%s() runs without its @locked, @leader_only or @once, because a route, task, schedule or hook has "
-            "registered the undecorated function. Put coord's decorator below the one that registers the function. "
-            "If you want an unprotected entry point too, register a separate function that calls this one.",
-            name_of(fn),
-        )
-
-
-def wraps_generator(fn: object) -> bool:
-    return any(isgeneratorfunction(layer) or isasyncgenfunction(layer) for layer in _layers(fn))
-
-
-def check_generator_result(result: object, function: str) -> None:
-    """Warn if `result` comes from `contextmanager`. Other decorators may run a generator to its end."""
+def check_hook_result(result: object, function: str) -> None:
+    """Warn if a hook's `result` may come from `contextmanager`. The hook may also have done its work before."""
     if isinstance(result, ContextDecorator | AsyncContextDecorator):
         warn(
             "context manager",
-            "%s() only returned a context manager, so coord's decorator did not cover its body. Remove that decorator, "
-            "and put `with here.lock(name):` around the `yield`, or decorate a function that has the `with` statement.",
+            "%s() only returned a context manager, which coord does not enter. Register a function that has the `with` "
+            "statement.",
             function,
         )
 
@@ -138,7 +91,6 @@ class _Omitted(int):
 
 #: The default timeout of `acquire`.
 NO_TIMEOUT: Any = _Omitted(-1)
-_ADDRESS = re.compile(r"<\S.* at 0x[0-9a-fA-F]+[>;]")
 
 
 def check_acquire(lock: str, handle_timeout: float | None, blocking: object, timeout: T) -> T | int:
@@ -157,17 +109,6 @@ def check_acquire(lock: str, handle_timeout: float | None, blocking: object, tim
             handle_timeout,
         )
     return -1
-
-
-def check_address(name: str, what: str) -> None:
-    if _ADDRESS.search(name):
-        warn(
-            "address",
-            "The %s %r contains an object's address, so it differs for each object and process, and excludes nothing. "
-            'Use a stable value, as in f"account/{account.id}".',
-            what,
-            name,
-        )
 
 
 def check_blocking_wait(call: str, subject: str, remedy: str) -> None:

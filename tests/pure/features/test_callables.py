@@ -6,7 +6,6 @@ import asyncio
 import concurrent.futures
 import functools
 import inspect
-import warnings
 import weakref
 from collections.abc import Callable
 from typing import Any
@@ -238,16 +237,14 @@ def test_a_name_function_is_not_repeated_after_its_own_type_error() -> None:
 
 
 @pytest.mark.parametrize("name", ["c/{customer}", "c/{customer.id}", "c/{customer!r}", "c/%(customer)s", "c/{}"])
-def test_a_template_warns_and_stays_literal(name: str) -> None:
-    with pytest.warns(UserWarning, match="is not formatted") as caught:
-        assert decorator(name)(lambda customer: None).run(7)[0] == name
-    assert caught[0].filename == __file__
+def test_a_template_is_refused(name: str) -> None:
+    with pytest.raises(TypeError, match="is not formatted"):
+        decorator(name)(lambda customer: None)
+    assert decorator(lambda: name)(lambda customer: None).run(7)[0] == name
 
 
-def test_braces_that_name_no_parameter_do_not_warn() -> None:
-    with warnings.catch_warnings():
-        warnings.simplefilter("error")
-        decorator("{billing}/customer")(lambda customer: None)
+def test_braces_that_name_no_parameter_are_accepted() -> None:
+    decorator("{billing}/customer")(lambda customer: None)
 
 
 async def coroutine() -> None:

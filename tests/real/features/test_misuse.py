@@ -1,14 +1,16 @@
-"""Each plausible mistake logs one warning, and the nearest correct program logs none."""
+"""Each plausible mistake raises TypeError or logs one warning, and the nearest correct program does neither."""
 
 import asyncio
 import functools
 import inspect
 import itertools
 import math
+import re
 import signal
 import sys
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import asynccontextmanager, closing, contextmanager, suppress
+from contextlib import asynccontextmanager, closing, contextmanager, nullcontext, suppress
+from types import SimpleNamespace
 
 import pytest
 
@@ -21,11 +23,17 @@ from support.node_group import STEADY
 from support.waiting import until
 
 MISTAKES = {}
+REFUSED = {}
 
 
 def mistake(text):
     """Register a program. With `wrong=True`, its warning must contain `text`."""
     return lambda program: MISTAKES.setdefault(program, text) and program
+
+
+def refused(text):
+    """Register a program. With `wrong=True`, it must raise a TypeError that contains `text`."""
+    return lambda program: REFUSED.setdefault(program, text) and program
 
 
 @pytest.fixture
@@ -51,22 +59,22 @@ def stack(guard, register, wrong, fn=None):
     return guard(register(fn or pay)) if wrong else register(guard(fn or pay))
 
 
-@mistake("pay() runs without")
+@refused("pay() would run without")
 def above_schedule(here, wrong):
     stack(here.locked("x"), here.schedule("report", "0 0 29 2 *"), wrong)
 
 
-@mistake("pay() runs without")
+@refused("pay() would run without")
 def above_a_hook_and_another_decorator(here, wrong):
     stack(lambda fn: here.once("x", key="1")(logged(fn)), here.on_leader, wrong)
 
 
-@mistake("runs without")
+@refused("would run without")
 def above_a_shard_function(here, wrong):
     stack(here.leader_only("x"), here.shards("mail", count=1).on_assigned, wrong, lambda shard: None)
 
 
-@mistake("pay() runs without")
+@refused("pay() would run without")
 async def above_an_async_hook(here, wrong):
     async def pay():
         pass
@@ -74,7 +82,7 @@ async def above_an_async_hook(here, wrong):
     stack(here.locked("x"), here.election("x").on_revoked, wrong, pay)
 
 
-@mistake("ledger() only returned a context manager")
+@refused("ledger() only returned a context manager")
 def above_contextmanager(here, wrong):
     def ledger():
         yield
@@ -86,20 +94,64 @@ def above_contextmanager(here, wrong):
     here.locked("x")(lambda: contextmanager(ledger)())()
 
 
+@refused("ledger() only returned a context manager")
+async def above_asynccontextmanager(here, wrong):
+    async def ledger():
+        yield
+
+    async def use():
+        async with asynccontextmanager(ledger)():
+            pass
+
+    await here.locked("x")(asynccontextmanager(ledger) if wrong else use)()
+
+
+@refused("would run without")
+async def above_an_async_schedule(here, wrong):
+    async def pay():
+        pass
+
+    stack(here.leader_only("x"), here.schedule("report", "0 0 29 2 *"), wrong, pay)
+
+
+@refused("would run without")
+def a_guarded_function_as_a_hook(here, wrong):
+    def pay():
+        pass
+
+    guarded = here.locked("x")(pay)
+    here.election("x").on_revoked(pay if wrong else guarded)
+
+
+@refused("is not formatted")
+async def async_template(here, wrong):
+    async def pay(customer):
+        pass
+
+    here.leader_only("c/{customer}" if wrong else "c/{eu}")(pay)
+
+
+@refused("object's address")
+async def async_address(here, wrong):
+    async def pay():
+        pass
+
+    await here.once("x", key="1")(pay)(key=str(object() if wrong else 7))
+
+
 @mistake("lead() only returned a context manager")
 async def hook_above_contextmanager(here, wrong):
     @asynccontextmanager
     async def lead():
         yield
 
-    @contextmanager
-    def recording(work):
-        yield
-        ended.append(work)
+    async def use():
+        async with lead():
+            pass
 
     ended = []
-    here.wrap_work(recording)
-    here.on_leader(lead if wrong else lambda: None)
+    here.wrap_work(lambda work: closing(SimpleNamespace(close=lambda: ended.append(work))))
+    here.on_leader(lead if wrong else use)
     await asyncio.to_thread(until, lambda: ended)
 
 
@@ -132,12 +184,12 @@ def positional_timeout(here, wrong):
     here.lock("x").acquire(0.5 if wrong else 1)
 
 
-@mistake("object's address")
+@refused("object's address")
 def address_in_a_lock(here, wrong):
     here.lock(f"account/{object()}" if wrong else "wallet at 0xab12")
 
 
-@mistake("object's address")
+@refused("object's address")
 def address_in_a_period_key(here, wrong):
     here.once("x", lock_per_key=True)(list)(key=str(object() if wrong else 7))
 
@@ -192,15 +244,55 @@ def streamed_response(here, wrong):
     here.locked("x")(lambda: flask.Response((row for row in "ab") if wrong else "ab"))()
 
 
-@pytest.mark.parametrize("wrong", [True, False])
-@pytest.mark.parametrize("program", MISTAKES)
-def test_a_mistake_warns_once(here, warnings, program, wrong):
+def run(program, here, wrong):
     async def main():
         handle = coord.aio.Coordinator(here)
         await program(handle, wrong)
         await handle.stop()
 
     asyncio.run(main()) if inspect.iscoroutinefunction(program) else program(here, wrong)
+
+
+@pytest.mark.filterwarnings("ignore:.*is not a coroutine function")
+@pytest.mark.parametrize("wrong", [True, False])
+@pytest.mark.parametrize("program", REFUSED)
+def test_a_mistake_that_leaves_work_unprotected_raises(here, warnings, program, wrong):
+    with pytest.raises(TypeError, match=re.escape(REFUSED[program])) if wrong else nullcontext():
+        run(program, here, wrong)
+    assert warnings() == []
+
+
+def test_a_function_may_be_shared_without_a_guard_above_its_registration(here):
+    class Account:
+        def pay(self):
+            pass
+
+    def report():
+        pass
+
+    here.once("manual", key="1")(report)
+    here.schedule("report", "0 0 29 2 *")(report)
+    here.once("another", key="1")(report)
+    here.election("x").on_revoked(Account().pay)
+    here.locked("x")(Account().pay)
+    here.election("x").on_revoked(print)
+    here.locked("x")(print)
+
+
+def test_a_stored_item_with_an_address_can_be_removed(here, monkeypatch):
+    items, item = here.schedule_set("reports")(lambda item: None), str(object())
+    with pytest.raises(TypeError, match="object's address"):
+        items.set(item, "0 0 29 2 *")
+    with monkeypatch.context() as patch:
+        patch.setattr("coord._features.usage.arguments.check_address", lambda name, what: None)
+        items.set(item, "0 0 29 2 *")
+    assert items.remove(item)
+
+
+@pytest.mark.parametrize("wrong", [True, False])
+@pytest.mark.parametrize("program", MISTAKES)
+def test_a_mistake_warns_once(here, warnings, program, wrong):
+    run(program, here, wrong)
     assert [MISTAKES[program] in text for text in warnings()] == ([True] if wrong else [])
 
 
@@ -302,8 +394,11 @@ def test_an_interrupt_ends_an_update_while_it_checks_its_default(here):
 
 
 def test_a_decorators_own_warning_names_the_applications_file(here):
-    with pytest.warns(UserWarning, match="user") as caught:
-        here.locked("users/{user}")(lambda user: None)
+    def pay():
+        pass
+
+    with pytest.warns(UserWarning, match="not a coroutine function") as caught:
+        coord.aio.Coordinator(here).locked("x")(pay)
     assert caught[0].filename == __file__
 
 

@@ -17,7 +17,7 @@ from coord._features.recipes.reconciler import seconds_left
 from coord._features.recipes.shards.ownership import Shard, ShardSettings
 from coord._features.recipes.shards.worker import Worker
 from coord._features.running.recording import record_loss
-from coord._features.usage import misuse
+from coord._features.usage import decorator_order, misuse
 from coord._features.usage.arguments import check_name, check_number
 from coord._platform.callbacks import check_sync
 from coord._records import shard_layout as keys
@@ -89,7 +89,7 @@ class Shards:
                 f"Shard set {self.name!r} already has a function in this process. Do all the work for an item in one "
                 "function, or use another name."
             )
-        misuse.record_registered(fn)
+        decorator_order.record_registered(fn)
         self._function = fn
         caller.register(self)
         caller.when_started(self._start, f"shards {self.name!r}", served=True)

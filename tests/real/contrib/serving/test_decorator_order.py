@@ -1,12 +1,12 @@
-"""The plugins notice a route or task that has registered a function without its lock."""
+"""A route or task that has registered a function without its lock is refused."""
 
-from types import SimpleNamespace
+import asyncio
+from contextlib import nullcontext, suppress
 
 import pytest
 
 import coord
-from coord._features.usage import misuse
-from coord._platform.warn_once import WarnOnce
+import coord.aio
 from coord.testing import in_memory
 
 pytestmark = pytest.mark.newest
@@ -16,6 +16,9 @@ def with_flask(here, declare):
     app = pytest.importorskip("flask").Flask("shop")
     pytest.importorskip("coord.contrib.flask").Coord(here, app)
     declare(app.get("/"))
+    app.testing = True
+    with suppress(TypeError):  # an error in only the first request would protect nothing
+        app.test_client().get("/")
     app.test_client().get("/")
 
 
@@ -23,15 +26,32 @@ def with_fastapi(here, declare, plugin="middleware"):
     fastapi = pytest.importorskip("fastapi")
     asgi = pytest.importorskip("coord.contrib.asgi")
     app = fastapi.FastAPI(lifespan=asgi.lifespan(here) if plugin == "lifespan" else None)
-    if plugin == "middleware":
+    if plugin != "lifespan":
         app.add_middleware(asgi.Middleware, here=here)
     router = fastapi.APIRouter()
     declare(router.get("/"))
     mounted = fastapi.FastAPI()
     mounted.include_router(router)
     app.mount("/shop", mounted)
-    with pytest.importorskip("fastapi.testclient").TestClient(app):
-        pass
+    client = pytest.importorskip("fastapi.testclient").TestClient(app)
+    if plugin == "no events":
+        with suppress(TypeError):
+            client.get("/shop/")
+        client.get("/shop/")
+    else:
+        with client:
+            pass
+
+
+def without_lifespan_events(here, declare):
+    with_fastapi(here, declare, "no events")
+
+
+def with_quart(here, declare):
+    app = pytest.importorskip("quart").Quart("shop")
+    app.asgi_app = pytest.importorskip("coord.contrib.asgi").Middleware(app.asgi_app, here)
+    declare(app.get("/"))
+    asyncio.run(app.test_client().get("/missing"))
 
 
 def with_lifespan(here, declare):
@@ -40,27 +60,27 @@ def with_lifespan(here, declare):
 
 def with_celery(here, declare):
     app = pytest.importorskip("celery").Celery("shop", set_as_current=False)
-    plugin = pytest.importorskip("coord.contrib.celery")
-    plugin.serve(app, here)
     declare(app.task(shared=False, autoretry_for=(OSError,)))
-    plugin.signals.worker_ready.send(Consumer(app=app))
-    plugin.signals.worker_shutdown.send(None)
-
-
-class Consumer(SimpleNamespace):
-    __hash__ = object.__hash__
 
 
 @pytest.mark.parametrize("wrong", [True, False])
-@pytest.mark.parametrize("start", [with_flask, with_fastapi, with_lifespan, with_celery])
-def test_a_lock_above_the_registration_warns(tmp_path, caplog, monkeypatch, start, wrong):
-    monkeypatch.setattr(misuse, "_warned", WarnOnce())
-    here = coord.from_env(data_dir=tmp_path, registry=None)
+@pytest.mark.parametrize(
+    ("start", "is_async"),
+    [
+        *((start, False) for start in (with_flask, with_fastapi, with_lifespan, without_lifespan_events, with_celery)),
+        *((start, True) for start in (with_fastapi, with_quart)),
+    ],
+)
+def test_a_lock_above_the_registration_raises(tmp_path, start, is_async, wrong):
+    here = (coord.aio if is_async else coord).from_env(data_dir=tmp_path, registry=None)
     locked = here.locked("payments")
 
     def pay():
         return "paid"
 
-    with in_memory(here):
-        start(here, lambda register: locked(register(pay)) if wrong else register(locked(pay)))
-    assert ("pay() runs without" in caplog.text) is wrong
+    async def async_pay():
+        return "paid"
+
+    fn = async_pay if is_async else pay
+    with in_memory(here), pytest.raises(TypeError, match=r"pay\(\) would run without") if wrong else nullcontext():
+        start(here, lambda register: locked(register(fn)) if wrong else register(locked(fn)))

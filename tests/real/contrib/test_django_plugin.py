@@ -9,6 +9,7 @@ import sys
 import pytest
 
 from support.pages import blocks, read
+from support.postgres_fixtures import postgres, postgres_template  # noqa: F401
 from support.server import environment
 from support.waiting import LONG_WAIT
 
@@ -21,6 +22,7 @@ from pathlib import Path
 
 BASE_DIR = Path(__file__).parent
 SECRET_KEY = "test"
+TIME_ZONE = "UTC"
 ALLOWED_HOSTS = ["*"]
 ROOT_URLCONF = "shop"
 INSTALLED_APPS = ["django.contrib.sessions", "coord.contrib.django", "shop"]
@@ -256,14 +258,16 @@ def test_the_connection_api_of_django_3_is_enough(project):
 django.VERSION = (3, 2, 0, "final", 0)
 connections.all = lambda: [connections[alias] for alias in connections]
 
-with django.db.transaction.atomic(), here.lock("a"):
-    pass
+with django.db.transaction.atomic():
+    with here.lock("a"):
+        pass
+    assert here.lock("a").locked()
 job = here.schedule("job", "@yearly", immediately=True)(lambda: connect("job"))
 with here:
     until(job.last_success)
     check(1)
 """
-    assert "released inside an open transaction" in project.script(WORK + source)
+    project.script(WORK + source)
 
 
 def test_an_unsupported_django_is_reported(project):
@@ -362,14 +366,13 @@ ATOMIC_REQUESTS = "DATABASES['default']['ATOMIC_REQUESTS'] = True"
 @pytest.mark.parametrize(
     "use",
     [
-        "here.locked('a')(lambda: None)()",
+        "here.locked('a', shared=True)(lambda: None)()",
         "async_to_sync(decorated_async)()",
-        pytest.param("block()", marks=pytest.mark.slow),
-        pytest.param("here.lock('a', cached=True).acquire().release()", marks=pytest.mark.slow),
+        pytest.param("here.lock('a', permits=2).acquire().release()", marks=pytest.mark.slow),
         pytest.param("async_to_sync(block_async)()", marks=pytest.mark.slow),
     ],
 )
-def test_a_release_before_the_commit_warns_once(project, use):
+def test_a_lock_that_cannot_be_kept_warns_once(project, use):
     project.configure(ATOMIC_REQUESTS)
     source = f"""
 shop.urlpatterns.append(path("", lambda request: HttpResponse({use})))
@@ -394,8 +397,14 @@ class Case(TestCase):
 
 assert unittest.TextTestRunner().run(unittest.TestSuite([Case("test")])).wasSuccessful()
 
+async def unrelated_to_rows():
+    async with async_here.lock("b", until_commit=False):
+        pass
+    await asyncio.sleep(0)
+
 with transaction.atomic():
-    assert here.once("job", key="today")(lambda: 1)() == 1
+    here.locked("b", shared=True, until_commit=False)(lambda: None)()
+    async_to_sync(unrelated_to_rows)()
     transaction.on_commit(here.lock("a").acquire().release)
 
 async def release_during_another_tasks_transaction():
@@ -410,11 +419,308 @@ async def release_during_another_tasks_transaction():
 asyncio.run(release_during_another_tasks_transaction())
 assert not warned, warned
 
-with transaction.atomic(using="other"):
-    block()
+with transaction.atomic(using="other"), here.lock("a", shared=True):
+    pass
 assert "database 'other'" in warned[0] and "ATOMIC_REQUESTS" not in warned[0]
 """
     project.script(LOCKING + source)
+
+
+KEPT = """
+import gc, pytest, coord
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+
+gc.disable()
+pool = ThreadPoolExecutor(1)
+
+# Whether another thread gets the lock now.
+def is_free(name="a", lock=None):
+    def attempt():
+        hold = (lock or here.lock(name)).acquire(blocking=False)
+        return hold is not None and hold.release() is None
+    return pool.submit(attempt).result()
+"""
+
+
+def test_a_lock_is_kept_until_its_transaction_ends_in_any_way(project):
+    source = """
+def fail():
+    raise ValueError
+
+shared_handle = here.lock("a")
+
+def use_handle():
+    shared_handle.acquire()
+    shared_handle.release()
+
+def release_inside_the_block():
+    with shared_handle as hold:
+        hold.release()
+        with shared_handle:
+            pass
+
+def fail_inside():
+    with suppress(ValueError):
+        here.locked("a")(fail)()
+
+def take_shared_twice():
+    block()
+    with here.lock("a", shared=True), here.lock("a", shared=True):
+        pass
+
+def release_in_a_savepoint():
+    hold = here.lock("a").acquire()
+    with suppress(ValueError), transaction.atomic():
+        hold.release()
+        fail()
+
+uses = [block, use_handle, release_inside_the_block, fail_inside, take_shared_twice, release_in_a_savepoint]
+uses += [here.locked("a", cached=True)(lambda: None), here.locked("a", ttl=600)(lambda: None)]
+uses += [transaction.atomic(block)]
+for use in uses:
+    for end in (lambda: None), fail, (lambda: transaction.set_rollback(True)), connection.close:
+        with suppress(ValueError), transaction.atomic():
+            for _ in range(2):
+                use()
+                assert not is_free() and not is_free(lock=shared_handle), use
+            end()
+        assert is_free(), (use, end)
+
+with transaction.atomic(using="other"):
+    with transaction.atomic():
+        block()
+    assert not is_free()
+assert is_free()
+
+with transaction.atomic():
+    here.locked("a", until_commit=False)(lambda: None)()
+    assert is_free()
+    with here.lock("a"):
+        transaction.on_commit(lambda: warned.extend([] if is_free() else ["a hook of the block found the lock held"]))
+    with here.lock("a", until_commit=False), pytest.raises(coord.AlreadyHeld):
+        block()
+    assert not is_free()
+    open_at_commit = here.lock("b")
+    here.locked("b")(lambda: None)()
+    open_at_commit.acquire()
+assert not is_free("b")
+open_at_commit.release()
+assert is_free("b")
+
+with transaction.atomic():
+    with here.lock("a", ttl=600, fenced=True) as first:
+        token = first.token
+    with here.lock("a") as second:
+        assert second.token == token
+    with suppress(coord.LockLost):
+        first.renew(0.1)
+    until(first.lost.is_set)
+    with here.lock("a", timeout=60) as third:
+        assert third.token > token
+    assert not is_free()
+assert is_free()
+
+@transaction.atomic
+def view(request):
+    transaction.on_commit(fail)
+    block()
+
+shop.urlpatterns.append(path("", view))
+logging.getLogger("django.request").disabled = True
+response = Client(raise_request_exception=False).get("/")
+assert response.exc_info and is_free()
+assert not warned, warned
+
+transaction.set_autocommit(False)
+with transaction.atomic():
+    block()
+assert is_free() and len(warned) == 1
+"""
+    project.script(LOCKING + KEPT + source)
+
+
+def test_no_lock_is_kept_inside_a_test_case(project):
+    source = """
+import unittest
+from django.test import TransactionTestCase
+
+job = here.once("job", lock_per_key=True)(lambda: "ran")
+
+class InSavepoint(TestCase):
+    def test(self):
+        with self.captureOnCommitCallbacks() as callbacks, transaction.atomic():
+            block()
+            assert is_free()
+            with pytest.raises(coord.ConfigurationError):
+                job(key="1")
+        assert job(key="1") == "ran" and not callbacks and not warned
+
+class Committing(TransactionTestCase):
+    def test(self):
+        with transaction.atomic():
+            block()
+            assert not is_free()
+
+assert unittest.TextTestRunner().run(unittest.TestSuite([InSavepoint("test"), Committing("test")])).wasSuccessful()
+"""
+    project.script(LOCKING + KEPT + source)
+
+
+def test_a_stop_waits_for_the_transaction_that_keeps_a_lock(project):
+    source = """
+with transaction.atomic():
+    with here.lock("a") as hold:
+        pass
+    stop = pool.submit(here.stop)
+    until(hold.stopping.is_set)
+    with pytest.raises(concurrent.futures.TimeoutError):
+        stop.result(0.3)
+stop.result()
+"""
+    assert "still running" not in project.script("import concurrent.futures" + LOCKING + KEPT + source)
+
+
+def test_a_cycle_with_a_row_lock_ends_in_a_timeout(project, postgres):  # noqa: F811
+    pytest.importorskip("psycopg")
+    database = {"ENGINE": "django.db.backends.postgresql", "NAME": "one", "USER": "app", "HOST": "127.0.0.1"}
+    project.configure(f"DATABASES['default'] = {database | {'PORT': postgres.port}}")
+    source = """
+from coord._features.calls.caller import caller_of
+
+def update():
+    connection.cursor().execute("UPDATE account SET balance = balance + 1")
+
+def lock_then_row(has_lock):
+    with transaction.atomic(), here.lock("a"):
+        has_lock.set()
+        update()
+
+async def acquire_async():
+    await async_here.lock("a").acquire()
+
+def is_row_awaited():
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT count(*) FROM pg_locks WHERE NOT granted")
+        return cursor.fetchone()[0]
+
+connection.cursor().execute("CREATE TABLE account AS SELECT 0 AS balance")
+waits = [block, here.lock("a", shared=True, until_commit=False).acquire]
+waits += [async_to_sync(decorated_async), async_to_sync(acquire_async)]
+for wait in waits:
+    has_lock = threading.Event()
+    with pytest.raises(coord.LockTimeout, match="Inside a database transaction"), transaction.atomic():
+        update()
+        other = pool.submit(lock_then_row, has_lock)
+        until(lambda: has_lock.is_set() and is_row_awaited())
+        caller_of(here).default_timeout = 0.2
+        try:
+            assert here.lock("a").acquire(timeout=0.01) is None
+            wait()
+        finally:
+            caller_of(here).default_timeout = 60
+    other.result()
+
+async def wait_beside_another_tasks_transaction():
+    barrier = threading.Barrier(2)
+    hold = await async_here.lock("a").acquire()
+    await sync_to_async(lambda: connection.ensure_connection())()
+    other = asyncio.ensure_future(sync_to_async(transaction.atomic(lambda: [barrier.wait(), barrier.wait()]))())
+    await asyncio.to_thread(barrier.wait)
+    caller_of(here).default_timeout = 0.1
+    waiting = asyncio.ensure_future(decorated_async())
+    await asyncio.sleep(0)
+    caller_of(here).default_timeout = 60
+    await asyncio.sleep(0.3)
+    await asyncio.to_thread(barrier.wait)
+    await other
+    await asyncio.to_thread(hold.release)
+    await waiting
+
+asyncio.run(wait_beside_another_tasks_transaction())
+"""
+    project.script(LOCKING + KEPT + source)
+
+
+def test_a_job_does_not_run_inside_a_transaction(project):
+    source = """
+ran = []
+job = here.once("job", lock_per_key=True, attempts=1)(lambda key: ran.append(key))
+scheduled = here.schedule("scheduled", "@yearly")(lambda: ran.append("scheduled"))
+
+@async_here.once("async", lock_per_key=True, attempts=1)
+async def async_job(key):
+    ran.append(key)
+
+calls = [lambda: job(key="call"), lambda: job.run(key="run"), lambda: async_to_sync(async_job)(key="async"), scheduled]
+with transaction.atomic():
+    for call in calls:
+        with pytest.raises(coord.ConfigurationError, match="a run of job .* transaction.on_commit"):
+            call()
+        transaction.on_commit(call)
+    assert not ran
+assert ran == ["call", "run", "async", "scheduled"]
+
+with transaction.atomic():
+    assert job.run(key="run").outcome == "done"
+    assert here.once("not now", key=lambda: None)(lambda: 1)() is None
+"""
+    project.script(LOCKING + KEPT + source)
+
+
+def test_a_cron_expression_that_depends_on_the_zone_needs_tz(project):
+    source = """
+import datetime, itertools, pytest, coord
+from django.test import override_settings
+from coord.contrib.django import async_here, here
+
+names = map(str, itertools.count())
+
+async def async_job():
+    pass
+
+async def async_item(item):
+    pass
+
+items, async_items = here.schedule_set("set")(lambda item: None), async_here.schedule_set("async")(async_item)
+declarations = [
+    lambda when, **tz: here.schedule(next(names), when, **tz)(lambda: None),
+    lambda when, **tz: async_here.schedule(next(names), when, **tz)(async_job),
+    lambda when, **tz: items.set("item", when, **tz),
+    lambda when, **tz: asyncio.run(async_items.set("item", when, **tz)),
+]
+for zone, same, different in [
+    ("Etc/UTC", ["0 9 * * *"], []),
+    ("Asia/Tokyo", [3600, "@hourly", "0 */3 * * *"], ["0 9 * * *", "0 */2 * * *", "* * * * MON", "@daily"]),
+    ("Asia/Kolkata", ["*/15 * * * *"], ["@hourly"]),
+    ("Europe/London", ["5 * * * *"], ["0 9 * * *"]),
+]:
+    with override_settings(TIME_ZONE=zone):
+        for declare in declarations:
+            for when in same:
+                declare(when)
+            for when in different:
+                with pytest.raises(coord.ConfigurationError, match=f'tz="{zone}".*tz="UTC" keeps'):
+                    declare(when)
+                declare(when, tz="UTC")
+
+with override_settings(TIME_ZONE="Asia/Tokyo"):
+    items.set("single", datetime.datetime(2100, 1, 1, tzinfo=datetime.timezone.utc))
+    here.schedule_set("explicit", tz="UTC")(lambda item: None).set("item", "0 9 * * *")
+"""
+    project.script(source)
+
+
+def test_stored_items_keep_running_in_a_project_with_another_zone(project):
+    source = """
+from coord.contrib.django import here
+
+ran = threading.Event()
+items = here.schedule_set("set", immediately=True)(lambda item: ran.set())
+"""
+    project.script(source + "items.set('item', '0 9 * * *')")
+    project.configure("TIME_ZONE = 'Asia/Tokyo'")
+    project.script(source + "with here: until(ran.is_set)")
 
 
 MODELS = """
@@ -449,11 +755,15 @@ held = []
 def committed(*ignored):
     held.append(here.lock("account/1").locked())
 
+def commit(original=connection.commit):
+    original()
+    committed()
+
 {with_django}
 with connection.schema_editor() as editor:
     editor.create_model(Account)
 account = Account.objects.create(pk=1)
-django.db.models.signals.post_save.connect(lambda **details: transaction.on_commit(committed), weak=False)
+connections['default'].commit = commit
 shop.urlpatterns.append(path("<int:pk>", deposit))
 Client().post("/1")
 

@@ -14,6 +14,7 @@ import contextvars
 import threading
 import weakref
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from concurrent.futures import Future
 from contextlib import contextmanager
 from datetime import datetime, timedelta
 from functools import partial
@@ -29,6 +30,7 @@ from coord._features.jobs.once import JobSettings
 from coord._features.jobs.records import DONE, RAN, JobRun
 from coord._features.locks.app_transactions import check_async_job
 from coord._features.locks.hold_state import state_of
+from coord._features.locks.left_calls import LeftCalls
 from coord._features.running.enclosing import is_inside_work, working_under
 from coord._features.signatures import JobParameters, JobResult, P, T
 from coord._platform.callbacks import check_callable, check_result, is_async
@@ -36,6 +38,7 @@ from coord._platform.event_loops import Cancellations, Interruption, outcome_of,
 from coord._platform.logs import Log
 from coord._platform.warn_once import WarnOnce
 from coord.aio.bridge import Bridge, spawn
+from coord.aio.executors import tracking
 from coord.aio.lock import acquire
 from coord.aio.overruns import overrun_timer
 
@@ -278,26 +281,33 @@ async def _execute(bridge: Bridge, job: JobSettings, run: JobInvocation, call: C
     if job.checks_leader_first(run) and not await bridge.query(run.passes_guards):
         return job.report(run)
     await check_async_job(job.caller, run.lock_name)
+    is_late = False
     try:
         await _admit(bridge, job, run)
         if not run.admission.holds:
             return job.report(run)
         run.enter(task)
         hold = run.holds.first
+        left = LeftCalls(state_of(hold))
         try:
-            result = await _await_function(run, hold, call) if await bridge.query(run.begin) else None
+            with tracking(left):
+                result = await _await_function(run, hold, call) if await bridge.query(run.begin) else None
         except GeneratorExit:
             # The task is being garbage-collected, because its event loop was closed without cancelling it.
             run.abandon()
             raise
         except BaseException as error:
-            await _finish(run, error)
+            is_late = left.ask_to_stop()
+            finished = _finish(run, error, left)
+            if not is_late:  # a timeout must not wait for the executor calls that it has left running
+                await outcome_of(finished)
             raise
-        await _finish(run, None)
+        await outcome_of(_finish(run, None, left))
     except (asyncio.CancelledError, GeneratorExit):
         raise  # `finish` may still need the hold
     except BaseException:
-        run.clean_up()
+        if not is_late:
+            run.clean_up()
         raise
     return job.report(run, result)
 
@@ -360,15 +370,19 @@ def reporting_cancellation(run: JobInvocation) -> Iterator[None]:
             run.holds.losses.record_loss()
 
 
-async def _finish(run: JobInvocation, error: BaseException | None) -> None:
-    """Await `run.finish`, which continues even if the task is cancelled or the event loop ends.
+def _finish(run: JobInvocation, error: BaseException | None, left: LeftCalls) -> Future[None]:
+    """Start `run.finish`, after the calls in `left`. It continues even if the task is cancelled or the event loop ends.
 
     It runs on a dedicated thread, because it retries as long as the hold lasts and would delay other calls in a pool.
     """
+
+    def finish() -> None:
+        left.wait()
+        run.finish(error)
+
     run.move_to(NO_THREAD)
     try:
-        work = spawn(partial(run.finish, error))
+        return spawn(finish)
     except RuntimeError:  # no thread could be started
         run.abandon()
         raise
-    await outcome_of(work)

@@ -254,12 +254,12 @@ def test_a_hook_may_stop_its_coordinator(here, name, expire):
     election, stopped, session = here.election(name), threading.Event(), here.session.id
     terms = Terms(election)
 
-    @election.on_elected
     def stop(leadership):
         with suppress(asyncio.CancelledError):
             here.stop(10 * MAX_WAIT)
         stopped.set()
 
+    terms.work = stop
     election.volunteer()
     assert stopped.wait(MAX_WAIT), "stop() waits for the hook that called it"
     assert terms.reasons(1) == ["closed"]

@@ -45,7 +45,7 @@ def by_library(node: coord.Coordinator) -> Call:
     def call(name: str, key: str, backfill: bool, fails: bool) -> bool:
         job = node.once(name, key=key)(lambda: 1 / (not fails))
         with suppress(ZeroDivisionError):
-            return job(key=key if backfill else None) is not None
+            return job.run(key=key if backfill else None).outcome == "ran"
         return True
 
     return call

@@ -4,7 +4,7 @@ import coord
 
 with coord.from_env(data_dir="shared") as here:
     charge = here.once("charge", lock_per_key=True)(lambda cents: 100 // cents)
-    poll = here.once("charge", lock_per_key=True, on_busy="skip")(lambda: "ran")
+    poll = here.once("charge", key="unused", on_busy="skip")(lambda: "ran")
     print(charge(5, key="order-1"), charge(5, key="order-1"))
     try:
         charge(0, key="order-2")

@@ -31,8 +31,8 @@ from coord._features.locks.hold_state import request_of
 from coord._features.locks.lock import lock_delay
 from coord._features.running.enclosing import call_for
 from coord._features.running.recording import record_loss
+from coord._features.usage import decorator_order
 from coord._features.usage import election_mistakes as mistakes
-from coord._features.usage import misuse
 from coord._features.usage.reserved_names import warn_if_reserved
 from coord._features.work import AsyncHook
 from coord._platform import forks
@@ -135,7 +135,7 @@ class Candidate(Owner):
     def add_hook(self, kind: HookKind, function: Hook) -> None:
         """Add a hook. Raises ConfigurationError for a second `on_elected` hook, unless it redeclares the first."""
         campaign = self.campaign
-        misuse.record_registered(function)
+        decorator_order.record_registered(function)
         declaration = redeclared.Declaration(function)
         if isinstance(function, AsyncHook):
             hook: Hook = AsyncHook(ignoring_arguments(function.function), function.wait)

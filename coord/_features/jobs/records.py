@@ -10,7 +10,7 @@ from typing import Any
 
 from coord._consensus.machine.job_usage import NEWEST as NEWEST
 from coord._consensus.machine.job_usage import RETRY_DELAYS as RETRY_DELAYS
-from coord._features.usage import misuse
+from coord._features.usage.arguments import check_address
 from coord._platform.strings import plain
 from coord._records.job_record import DONE as DONE
 from coord._records.job_record import FAILED as FAILED
@@ -92,7 +92,7 @@ def check_key(key: object) -> str:
     key = plain(key)
     with suppress(UnicodeEncodeError):  # a lone surrogate
         if isinstance(key, str) and 0 < len(key.encode()) <= _KEY_BYTES_MAX:
-            misuse.check_address(key, "job key")
+            check_address(key, "job key")
             return key
     raise ConfigurationError(
         f"key={key!r:.100} is invalid. Pass a string that names the period, such as '2026-12-20'. The string must be "

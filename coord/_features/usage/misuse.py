@@ -12,8 +12,6 @@ from contextvars import ContextVar
 from inspect import isgenerator
 from typing import Any, TypeVar
 
-from coord._features.usage.arguments import check_address as check_address
-from coord._features.usage.decorator_order import record_registered as record_registered
 from coord._platform.green_threads import is_gevent_patched
 from coord._platform.logs import Log
 from coord._platform.modules import imported

@@ -5,7 +5,6 @@ from __future__ import annotations
 import enum
 import functools
 import inspect
-import warnings
 from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Any
 
@@ -123,14 +122,10 @@ def test_a_callable_name_selects_the_job_of_each_call(node: coord.Node) -> None:
         node.once(lambda tenant: tenant, key="monday")(lambda tenant: None)(7)
 
 
-def test_a_template_stays_literal_and_warns(node: coord.Node) -> None:
-    with pytest.warns(UserWarning, match="is not formatted") as caught:
-        job = node.once("bill/{tenant}", key="monday")(lambda tenant: tenant)
-    assert caught[0].filename == __file__
-    assert [job("a"), job("b")] == ["a", None]
-    with warnings.catch_warnings():
-        warnings.simplefilter("error")
-        node.once("{billing}/all", key="monday")(lambda tenant: tenant)
+def test_a_template_is_refused(node: coord.Node) -> None:
+    with pytest.raises(TypeError, match="is not formatted"):
+        node.once("bill/{tenant}", key="monday")(lambda tenant: tenant)
+    node.once("{billing}/all", key="monday")(lambda tenant: tenant)
 
 
 def test_a_str_subclass_is_its_plain_value(node: coord.Node) -> None:

@@ -75,11 +75,6 @@ def role() -> Role | None:
     return None
 
 
-def is_celery_child() -> bool:
-    """Return whether this process belongs to the pool of a Celery worker."""
-    return imported("celery") is not None and role() is _CELERY_CHILD
-
-
 def is_development_server() -> bool:
     """Return whether this process is Django's `runserver` or Flask's development server, or a child of its reloader."""
     return _django_command() == "runserver" or flask_command() == "run" or _is_reloaded_child()

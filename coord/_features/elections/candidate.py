@@ -17,7 +17,7 @@ from coord._client.lock_request import LockRequest
 from coord._client.loop import Loop
 from coord._features.callables import ignoring_arguments
 from coord._features.calls.caller import Caller, CallerVar
-from coord._features.calls.transfer_warning import record_transfer
+from coord._features.calls.last_transfer import record_transfer
 from coord._features.elections import redeclared
 from coord._features.elections.campaign import Campaign, Owner, Wording
 from coord._features.elections.hooks import Hook, HookKind, Hooks
@@ -467,7 +467,7 @@ class Candidate(Owner):
 
     def _transfer(self, term: Term, successor: str) -> None:
         if term.state is State.LEADING:
-            record_transfer(self._caller, self.name)
+            record_transfer(self._caller)
             self.campaign.step_down(term, Cause.TRANSFER, successor)
 
     def _warn_if_loop_ended(self, term: Term) -> None:

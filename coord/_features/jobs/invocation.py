@@ -17,7 +17,7 @@ from functools import partial
 from coord._client.view import without_retry_advice
 from coord._features.callables import Decorated, Guard
 from coord._features.calls.caller import Caller, CallerVar, Jobs
-from coord._features.calls.transfer_warning import may_be_cut_short
+from coord._features.calls.last_transfer import may_be_cut_short
 from coord._features.jobs import rules
 from coord._features.jobs.admission import Admission
 from coord._features.jobs.cut_off import REPORTED_RUNS

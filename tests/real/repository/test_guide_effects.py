@@ -443,7 +443,7 @@ def test_the_next_worker_continues_from_the_last_success(here, start):
         assert datetime.fromisoformat(since) == datetime.fromisoformat(end)
 
 
-def test_a_busy_inner_lock_fails_a_run_only_with_a_timeout(here, console):
+def test_a_run_whose_inner_lock_is_busy_is_not_a_success(here, console):
     skips = inline("operating-jobs", '@here.locked("export", on_busy')
     waits = inline("operating-jobs", '@here.locked("export", timeout').replace("30", "0.1")
     code = OPENING
@@ -451,9 +451,9 @@ def test_a_busy_inner_lock_fails_a_run_only_with_a_timeout(here, console):
         code += f"@here.schedule({name!r}, '@yearly')\n{decorator}\ndef {name}():\n    config['exported'] = True\n"
     worker = console(code)
     with here.lock("export"):
-        assert worker.ask("skips.run().outcome") == "'ran'"
+        assert worker.ask("skips.run().outcome") == "'busy'"
         assert worker.ask("waits()") == "LockTimeout"
-    assert worker.ask("skips.run().outcome, waits.last_success()") == "('done', None)"
+    assert worker.ask("skips.last_success(), waits.last_success()") == "(None, None)"
     assert "exported" not in here.config
 
 

@@ -81,7 +81,7 @@ def _is_exempt(function: Any, loop: asyncio.AbstractEventLoop) -> bool:
         function = function.args[0] if is_in_context else function.func
     if ismethod(function):
         # In debug mode, the loop looks names up in a method of its own.
-        return function.__self__ is loop or (function.__module__ or "").startswith("coord.")
+        return function.__self__ is loop or str(getattr(function, "__module__", "")).startswith("coord.")
     return function is socket.getaddrinfo or function is socket.getnameinfo
 
 

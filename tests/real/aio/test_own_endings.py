@@ -96,7 +96,7 @@ def test_run_returns_after_an_ending_between_two_terms(ending, monkeypatch):
     run(main())
 
 
-def test_a_resignation_in_an_except_clause_ends_the_function():
+def test_a_resignation_in_an_except_clause_ends_the_function_at_its_next_await():
     async def main():
         async with one() as here:
             election = here.election("daemon")
@@ -105,7 +105,8 @@ def test_a_resignation_in_an_except_clause_ends_the_function():
                 try:
                     raise ConnectionError
                 except ConnectionError:
-                    await election.resign()
+                    assert not await election.resign()
+                await asyncio.Event().wait()
                 return "worked after the resignation"
 
             assert await election.run(serve) is None

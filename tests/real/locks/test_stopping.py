@@ -223,7 +223,7 @@ def test_a_stop_waits_for_a_lost_leader_only_call_while_that_has_the_lock(run, c
 
 def test_a_call_that_is_skipped_on_a_pool_thread_shows_the_loss_to_its_task(run):
     async def test(here):
-        @here.leader_only("leader")
+        @here.leader_only("leader", otherwise="skip")
         async def handle_row():
             return True
 

@@ -1,7 +1,6 @@
 """The ways to protect a coroutine. The worker awaits each function again and again, until it returns True."""
 
 import asyncio
-import threading
 from contextlib import AsyncExitStack, suppress
 from datetime import datetime, timezone
 
@@ -74,20 +73,12 @@ async def on_leader(worker, kind):
 
 
 async def leader_with_thread(worker, kind):
-    """Run blocking work in the form that the manual recommends. Cancelling `to_thread` would not stop its thread."""
+    """Run blocking work in the form that the manual recommends."""
     election = worker.aio.election(kind.name)
 
     @election.on_elected
-    async def hook():
-        stop = threading.Event()
-        work = asyncio.create_task(asyncio.to_thread(worker.new_work(kind).run_until, stop.is_set))
-        try:
-            await asyncio.shield(work)
-        finally:
-            stop.set()
-            while not work.done():
-                with suppress(asyncio.CancelledError):
-                    await asyncio.wait([work])
+    async def hook(leadership):
+        await asyncio.to_thread(worker.new_work(kind).run_until, leadership.stopping.is_set)
 
     election.volunteer()
     return True

@@ -178,7 +178,7 @@ asyncio.run(serve())
 """
 
 
-#: Resigns during a blocking step, while another candidate waits, and then cancels the hook a second time.
+#: Resigns during a blocking step, while another candidate waits.
 HAND_OVER = """
 import asyncio, threading
 import coord.aio
@@ -193,9 +193,7 @@ def fetch_mail():
 async def main():
     async with here:
         await asyncio.to_thread(started.wait)
-        (hook,) = (task for task in asyncio.all_tasks() if task.get_name() == "coord on_elected")
         transfer = asyncio.create_task(election.resign())
-        asyncio.get_running_loop().call_later(0.5, hook.cancel)
         asyncio.get_running_loop().call_later(1, may_end.set)
         async with here.election("leader").lead():
             print("succeeded")
@@ -206,7 +204,7 @@ asyncio.run(main())
 
 
 def test_blocking_work_ends_before_the_handover(workdir: Path) -> None:
-    (code,) = (block for block in blocks(read("asyncio")) if "def run_in_thread" in block)
+    (code,) = (block for block in blocks(read("asyncio")) if "def poll_mailbox" in block)
     code = code.replace("@here.on_leader", "@(election := here.election('leader')).on_elected")
     assert forked_output(HAND_OVER.format(code=code), workdir).endswith("fetched\nsucceeded\n")
 

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
-from datetime import datetime, timezone, tzinfo
+from datetime import datetime, timedelta, timezone, tzinfo
 
 from coord._features.calls.caller import Caller, CallerVar
 from coord._records.timetable import Timetable
 from coord.errors import ConfigurationError
 
-_WEEK = 7 * 86_400
+#: The moments at which a zone's offsets are read. They are fixed, so that a restart cannot change the result.
+_WEEKS = [datetime(2027, 1, 1, tzinfo=timezone.utc) + timedelta(weeks=week) for week in range(53)]
 
 
 class _Omitted(str):
@@ -27,9 +27,8 @@ def check_zone(caller: Caller, timetable: Timetable, tz: object) -> None:
     """Raise ConfigurationError if the argument `tz` was omitted, and the project's zone would give other due times."""
     if tz is not DEFAULT_ZONE or (project_zone := PROJECT_ZONE.get(caller)) is None:
         return
-    zone, now = project_zone(), time.time()
-    year = (datetime.fromtimestamp(now + week * _WEEK, timezone.utc) for week in range(53))
-    offsets = {moment.astimezone(zone).utcoffset() for moment in year}
+    zone = project_zone()
+    offsets = {moment.astimezone(zone).utcoffset() for moment in _WEEKS}
     if any(timetable.moves_with(offset) for offset in offsets if offset):
         raise ConfigurationError(
             f"when={timetable.when!r} needs a time zone, because the project is not in UTC. Nothing was scheduled. "

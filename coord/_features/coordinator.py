@@ -144,8 +144,9 @@ class Coordinator:
         The call does not wait for cancelled runs of jobs. A job that calls `stop` itself keeps its lock until the
         session expires.
 
-        Waiting calls raise an error, and later calls raise `ClosedError`. Locks from `acquire()`, and those of blocks
-        that cannot continue during this call, are released, so first stop the work that they protect.
+        Waiting calls raise an error, and later calls raise `ClosedError`. A hold from `acquire()` counts as an open
+        block while its thread is alive, unless that is the main thread or the calling thread. Other holds, and those of
+        blocks that cannot continue during this call, are released, so first stop the work that they protect.
         A start that is in progress is aborted, and raises `ClosedError`.
         """
         backend_of(self).stop(None if timeout is None else bounded_timeout(timeout))

@@ -87,7 +87,7 @@ class TemporaryGroup(GroupChoice):
     def apply(self) -> bool:
         if data_dir := self.data_dir():
             if self._replaced is None:
-                self._replace(data_dir)
+                self._use_temporary(data_dir)
             return True
         self.select_real()
         if (real := self._replaced) is not None:
@@ -111,7 +111,7 @@ class TemporaryGroup(GroupChoice):
             )
         return self._replaced is not None
 
-    def _replace(self, data_dir: str) -> None:
+    def _use_temporary(self, data_dir: str) -> None:
         caller, real = self._caller, backend_of(self._here)
         assert isinstance(real, ClientBackend)
         config = MemberConfig(group=caller.group, options=caller.options, data_dir=data_dir, registry=self._registry)

@@ -25,6 +25,14 @@ else:
     WITHOUT_TERMINAL = {"start_new_session": True}
 
 
+def set_blocked(number: int, blocked: bool) -> bool:
+    """Block or unblock a signal for this thread, and return whether that changed anything. Windows has no such mask."""
+    if sys.platform == "win32":
+        return False
+    before = signal.pthread_sigmask(signal.SIG_BLOCK if blocked else signal.SIG_UNBLOCK, [number])
+    return (number in before) != blocked
+
+
 def die_of(number: int) -> None:
     """End this process as if it had no handler for the signal."""
     if sys.platform == "win32":

@@ -15,7 +15,7 @@ from contextlib import contextmanager, suppress
 from functools import cache
 
 from coord._platform import forks, logs
-from coord._platform.signals import TERMINATION, die_of
+from coord._platform.signals import TERMINATION, die_of, set_blocked
 from coord._process import server, shutdown, stop_limits
 
 #: Seconds between two checks for the signal. The handler only records it: under gevent, a handler may run in the hub,
@@ -81,16 +81,14 @@ def _install_fork_hooks() -> None:
 
 def _block() -> None:
     # Python discards a signal that a child handles before its fork hooks have run.
-    if sys.platform != "win32" and signal.getsignal(signal.SIGTERM) is _record:
-        blocked = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
-        if signal.SIGTERM not in blocked:
-            _forking.add(threading.get_ident())
+    if signal.getsignal(signal.SIGTERM) is _record and set_blocked(signal.SIGTERM, True):
+        _forking.add(threading.get_ident())
 
 
 def _unblock() -> None:
-    if sys.platform != "win32" and threading.get_ident() in _forking:
+    if threading.get_ident() in _forking:
         _forking.discard(threading.get_ident())
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
+        set_blocked(signal.SIGTERM, False)
 
 
 def _reset_in_child() -> None:

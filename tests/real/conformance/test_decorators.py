@@ -250,5 +250,6 @@ def test_a_name_may_depend_on_the_arguments(here, prefix):
         assert (charge("ann", 1), charge(amount=1, customer="bob")) == (None, name("bob"))
     bill = here.once(name, key="monday")(lambda customer: customer)
     assert [bill("ann"), bill("bob"), bill("ann")] == ["ann", "bob", None]
-    with pytest.warns(UserWarning, match="not formatted"):
-        assert here.locked(name("{customer}"))(lambda customer, hold: hold.name)("ann") == name("{customer}")
+    with pytest.raises(TypeError, match="not formatted"):
+        here.locked(name("{customer}"))(lambda customer: None)
+    assert here.locked(lambda: name("{customer}"))(lambda customer, hold: hold.name)("ann") == name("{customer}")

@@ -170,7 +170,8 @@ def from_env(
     if healthcheck is not None:
         caller.at_each_start(partial(watch_health, here.session, healthcheck=healthcheck))
     # Not now, because applications often configure logging after they have imported their coordinator.
-    reports = [partial(_log_deployment, deployment, _describe_unused(settings)), late.watch]
+    reports: list[Callable[[Loop], None]] = [partial(_log_deployment, deployment, _describe_unused(settings))]
+    reports.append(late.watch)
     place = _as_text(settings.endpoints or settings.peers or settings.seeds or settings.data_dir)
     choice = caller.lifecycle.group_choice = TemporaryGroup(here, f"{settings.group} {place}", registry)
     if choice.is_from_application:

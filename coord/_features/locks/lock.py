@@ -459,7 +459,7 @@ class Lock:
             if other is not None and other is not hold and not state_of(other).has_ended:
                 return False
             self._hold, self._user = hold, user
-            hold._state.user = user
+            state_of(hold).user = user
             return True
 
     def _active_blocks(self) -> list[blocks.LockBlock]:

@@ -36,6 +36,7 @@ _GRACE_SECONDS = 19.0
 #: For each word in a program's source, the optional module that the program then needs.
 _MODULES = {
     "celery": "celery",
+    "fastapi": "fastapi",
     "flask": "flask",
     "gevent": "gevent",
     "gunicorn": "gunicorn",

@@ -167,6 +167,8 @@ def test_annotations_resolve_as_on_the_undecorated_function(here, form, decorato
     with TestClient(app) as client:
         assert [client.post(path).status_code for path in ("/admin", "/quoted")] == [403, 403]
         assert client.post("/echo", json=PUBLIC).json() == PUBLIC
+    # Older releases of FastAPI would look up a string in the wrapper's module.
+    assert inspect.signature(names["endpoints"][-1]).return_annotation is names["Later"]
     assert get_type_hints(names["endpoints"][-1]) == {"body": names["Later"], "return": names["Later"]}
 
 

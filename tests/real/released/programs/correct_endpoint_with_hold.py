@@ -1,9 +1,10 @@
 """Serves FastAPI endpoints that take `hold`, with a dependency, a response model, and a call that is skipped."""
 
+import asyncio
 from typing import TYPE_CHECKING, Annotated
 
+import httpx
 from fastapi import Depends, FastAPI
-from fastapi.testclient import TestClient
 from pydantic import BaseModel
 
 import coord
@@ -25,8 +26,13 @@ def rename(hold: "Hold", name: Annotated[str, Depends(lambda: "ada")]) -> Custom
     return {"name": name, "password": "secret"}
 
 
-with here, TestClient(app) as client:
-    print(client.post("/").text)
+async def post():
+    async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://shop") as client:
+        return (await client.post("/")).text
+
+
+with here:
+    print(asyncio.run(post()))
     with here.lock("customers"):
-        print(client.post("/").text)
+        print(asyncio.run(post()))
     print("exiting")

@@ -24,8 +24,7 @@ _SPELLINGS = {
         "acquire release unlock mutex": "with here.lock(name)",
         "semaphore": "here.lock(name, permits=3)",
         "cron every interval periodic scheduled task job add_job": "@here.schedule(name, when)",
-        "is_leader": "election.is_leader on one handle from here.election(name), which needs election.volunteer(), "
-        "and @election.on_elected instead of @here.on_leader",
+        "is_leader": 'here.election(name).is_leader, where the name is "leader" for @here.on_leader',
         "leader elect": "here.election(name), or @here.on_leader",
         "close shutdown disconnect": "here.stop()",
         "run run_forever": "here.wait()",

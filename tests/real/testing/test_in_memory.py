@@ -89,7 +89,8 @@ def test_hooks_run_in_each_block_and_decisions_are_not_remembered(tmp_path):
 def test_replacing_an_on_revoked_hook_does_not_end_the_term(tmp_path):
     here = HANDLES["lazy open"](tmp_path / "data")
     election = here.election("job")
-    election.on_elected(lambda: None)
+    elected = threading.Event()
+    election.on_elected(elected.set)
     calls = []
 
     def declare(label):
@@ -99,7 +100,7 @@ def test_replacing_an_on_revoked_hook_does_not_end_the_term(tmp_path):
         declare("old")
     with in_memory(here), here:
         election.volunteer()
-        until(lambda: election.is_leader)
+        until(elected.is_set)  # a term that ends before its hook starts calls no on_revoked hook
         declare("new")
         assert election.is_leader
     until(lambda: calls)

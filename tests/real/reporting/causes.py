@@ -242,7 +242,7 @@ def failed_key(site, monkeypatch):
 
 def failed_hook(site, monkeypatch):
     web = site.join("web")
-    web.on_leader(fail)
+    web.on_leader(lambda: fail())
     return Caused(web, "election 'leader'")
 
 

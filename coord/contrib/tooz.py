@@ -33,6 +33,7 @@ from coord._consensus.security.keys import Keys
 from coord._durations import in_seconds
 from coord._features.config.config_map import ABSENT, ConfigMap
 from coord._features.locks.hold import Hold
+from coord._features.locks.hold_state import state_of
 from coord._features.locks.lock import Lock
 from coord.client import Client, connect
 from coord.errors import (
@@ -106,6 +107,9 @@ class CoordDriver(CoordinationDriverCachedRunWatchers, CoordinationDriverWithExe
 
     def _stop(self) -> None:
         client, self._client = self.client, None
+        for hold in self._leading.copy().values():
+            # The stop would otherwise wait for the thread that ran the election to release its hold.
+            state_of(hold).withdraw_or_release()
         self._leading.clear()
         client.stop()
 

@@ -65,11 +65,12 @@ def another_member_leads_when_the_leader_stops(start: Start) -> None:
     one, other = start("one"), start("other")
     elected: list[bytes] = []
     one.create_group(b"g").get()
-    for each in (one, other):
-        each.watch_elected_as_leader(b"g", lambda event: elected.append(event.member_id))
-        each.run_watchers()
-    assert elected == [b"one"] and other.get_leader(b"g").get() == b"one"
-    one.stop()
+    with ThreadPoolExecutor(1) as pool:  # its thread outlives the stop, which must not wait for it
+        for each in (one, other):
+            each.watch_elected_as_leader(b"g", lambda event: elected.append(event.member_id))
+            pool.submit(each.run_watchers).result()
+        assert elected == [b"one"] and other.get_leader(b"g").get() == b"one"
+        one.stop()
     other.run_watchers()
     assert elected == [b"one", b"other"] and other.get_leader(b"g").get() == b"other"
 

@@ -260,7 +260,7 @@ class Lock:
             if self._transactions is None:
                 run(guarded(self._caller, acquisition.steps(_thread_waiter, self._is_nested)))
             else:
-                run(guarded(self._caller, self._steps_in_transactions(acquisition, self._transactions)))
+                run(guarded(self._caller, self._steps_in_transactions(acquisition)))
             return acquisition.hold
         except BaseException:
             # Includes KeyboardInterrupt, which can be raised on any line.
@@ -370,12 +370,9 @@ class Lock:
             is_retained=None if self._transactions is None else self._is_retained,
         )
 
-    def _steps_in_transactions(self, acquisition: Acquisition, transactions: AppTransactions) -> Steps:
+    def _steps_in_transactions(self, acquisition: Acquisition) -> Steps:
         """Yield the steps of a thread's acquisition, if a plugin reports the application's transactions."""
         is_limited = acquisition.limit_in_transaction()
-        if self._until_commit and not self.shared and self.permits == 1:
-            # The keepers then end before any commit hook that the block adds, which may wait for this lock.
-            transactions.keepers()
         retained = reentry.of_this_thread(self._caller, self.name)
         if retained is not None and self.permits == 1 and retained.admits(self.shared):
             yield from acquisition.steps_to_enter(retained)
@@ -389,16 +386,19 @@ class Lock:
     def _is_retained(self, hold: Hold) -> bool:
         """Pass a hold that is being released to the caller's transactions. Return whether the lock must stay held."""
         assert self._transactions is not None
-        state, retained = state_of(hold), reentry.of_hold(hold)
+        retained, keepers = reentry.of_hold(hold), None
         if retained is not None and not retained.entries:
             return retained.is_needed()  # it was already released inside its block
         if self._until_commit:
-            can_keep = self.permits == 1 and not hold.shared and (state.is_held() or state.phase is Phase.KEPT)
-            keepers = self._transactions.keepers() if can_keep else None
-            if keepers is None and retained is None:
-                self._transactions.warn_of_release(request_of(hold).metric_label)
-            for keeper in keepers or ():
-                keeper.keep(hold)
+            keepers = self._transactions.keepers() if self.permits == 1 and not hold.shared else None
+        if (keepers or retained) and not reentry.await_protection(hold):
+            keepers = retained = None  # the ordinary release reports the loss
+        if keepers is None and retained is None and self._until_commit:
+            self._transactions.warn_of_release(request_of(hold).metric_label)
+        if not keepers and retained is None:
+            return False
+        for keeper in keepers or ():
+            keeper.keep(hold)
         if (retained := reentry.of_hold(hold)) is None or not retained.leave():
             return False
         with self._mutex:

@@ -15,12 +15,17 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from coord._features.calls.caller import Caller, CallerVar, caller_of
+from coord._features.calls.steps import run
 from coord._features.locks.hold import Hold, await_lease, set_retention
-from coord._features.locks.hold_state import request_of, state_of
+from coord._features.locks.hold_state import Phase, request_of, state_of
+from coord._platform.event_loops import running_event_loop
 from coord._platform.logs import Log
 from coord.errors import CoordError, LockLost, OutcomeUnknown
 
 _log = Log("coord.locks")
+
+#: The TTL in seconds that stands for none, because the group cannot remove a TTL from a hold.
+_ENDLESS_TTL = 9e8
 
 
 @dataclass(slots=True, eq=False)
@@ -46,9 +51,12 @@ class Retained:
         hold, state = self.hold, state_of(self.hold)
         if not state.is_held():
             yield from await_lease(state.loop, hold, state.loop.clock() + seconds)
-        if state.is_held() and (ttl is not None or request_of(hold).own_lease is not None):
+        own_lease = request_of(hold).own_lease
+        if state.is_held() and (ttl is not None or own_lease is not None):
+            # The longer TTL applies, because the hold protects the work of the earlier entries too.
+            longest = _ENDLESS_TTL if ttl is None or own_lease is None else max(ttl, own_lease.ttl)
             with suppress(LockLost, OutcomeUnknown):
-                hold.renew(ttl)
+                hold.renew(min(longest, _ENDLESS_TTL))
         if not state.is_held():
             return False
         self.is_shared = shared
@@ -117,6 +125,16 @@ def _release_in_background(hold: Hold) -> None:
         state.release_if_kept()
     else:
         state.withdraw_or_release()
+
+
+def await_protection(hold: Hold) -> bool:
+    """Return whether `hold` excludes others. A thread waits up to `default_timeout` for an invalid lease to recover."""
+    state = state_of(hold)
+    if state.has_ended:
+        return state.phase is Phase.KEPT
+    if not state.is_held() and running_event_loop() is None:
+        run(await_lease(state.loop, hold, state.loop.clock() + state.caller.default_timeout))
+    return state.is_held()
 
 
 def of_hold(hold: Hold) -> Retained | None:

@@ -23,7 +23,7 @@ from django.apps import apps as installed_apps  # the name `apps` belongs to the
 from django.core import asgi as django_asgi
 from django.core import wsgi as django_wsgi
 from django.core.handlers.wsgi import WSGIHandler
-from django.core.signals import request_finished, request_started
+from django.core.signals import request_started
 from django.db.backends.signals import connection_created
 
 import coord
@@ -36,7 +36,7 @@ from coord._platform.logs import blocking_logger
 from coord._process import frameworks
 from coord.contrib import asgi
 from coord.contrib._wsgi_start import REQUEST_SECONDS, on_request, serve_in_forked_workers, serve_once_loaded
-from coord.contrib.django._atomic import AtomicBlocks, end_finished, record_connection
+from coord.contrib.django._atomic import AtomicBlocks, ignore_inherited, record_connection
 from coord.contrib.django._connections import close_pools, closing_connections, forget_pools
 from coord.contrib.django._settings import from_settings, project_zone
 from coord.errors import ConfigurationError
@@ -49,9 +49,9 @@ if TYPE_CHECKING:
 
 _handles: dict[None, coord.aio.Coordinator] = {}
 
-# A persistent connection may be opened before the first use of `here`.
+# A persistent connection may be opened, and a child may be forked, before the first use of `here`.
 connection_created.connect(record_connection)
-request_finished.connect(end_finished)
+forks.after_fork(ignore_inherited)
 
 
 def __getattr__(name: str) -> Any:

@@ -6,9 +6,10 @@ import asyncio
 from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any
-from weakref import WeakKeyDictionary, finalize, ref
+from weakref import WeakSet, finalize, ref
 
 from asgiref.sync import sync_to_async
+from django.conf import settings
 from django.db import transaction
 
 from coord._features.locks.reentry import Keeper
@@ -24,19 +25,27 @@ _logger = blocking_logger("coord.django")
 #: The connections that were opened in this context. On an event loop, Django does not list those of a view that has
 #: called async_to_sync().
 _opened: ContextVar[tuple[ref[Any], ...]] = ContextVar("coord.django.connections", default=())
+#: The connections that were inside `atomic()` when this process was forked. Only the parent ends their transactions.
+_inherited: WeakSet[Any] = WeakSet()
 
 
 def record_connection(connection: Any, **details: object) -> None:
     """Receive Django's `connection_created` signal."""
     others = [other for other in _opened.get() if other() not in (None, connection)]
     _opened.set((*others, ref(connection)))
+    _inherited.discard(connection)
+
+
+def ignore_inherited() -> None:
+    """Make a forked child ignore its parent's transactions, which would otherwise keep the child's locks forever."""
+    if settings.configured:
+        _inherited.update(connection for connection in thread_connections() if connection.in_atomic_block)
 
 
 class _CommitHook:
     """An `on_commit` callback that ends a keeper. Only Django may refer to it strongly.
 
-    Django has no hook for a rollback, but drops its callbacks then, and when it closes the connection. The rollback of
-    a savepoint drops this callback only if every lock was acquired and released inside that savepoint.
+    Django has no hook for a rollback, but drops its callbacks then, and when it closes the connection.
     """
 
     def __init__(self) -> None:
@@ -47,30 +56,18 @@ class _CommitHook:
         self.keeper.end()
 
 
-#: The callback of each connection.
-_hooks: WeakKeyDictionary[Any, ref[_CommitHook]] = WeakKeyDictionary()
-
-
-def _hook_of(connection: Any) -> _CommitHook | None:
-    return reference() if (reference := _hooks.get(connection)) else None
-
-
 def _keeper_of(connection: Any) -> Keeper:
-    hook = _hook_of(connection) or _CommitHook()
-    _hooks[connection] = ref(hook)
-    # An existing callback is added again, because it may be left from an earlier transaction.
-    transaction.on_commit(hook, using=connection.alias)
-    return hook.keeper
+    """Return the keeper of the connection's transaction.
 
-
-def end_finished(**details: object) -> None:
-    """Release the locks of this thread's finished transactions. Receives Django's `request_finished` signal.
-
-    If an earlier commit hook raises, Django skips coord's callback, and the exception's traceback keeps it alive.
+    Its callback comes first, because another one may raise an exception or wait for the lock. It belongs to no
+    savepoint, whose rollback would drop it. Django has no documented way to arrange either.
     """
-    for connection in thread_connections() if _hooks else ():
-        if not connection.in_atomic_block and (hook := _hook_of(connection)) is not None:
-            hook.keeper.end()
+    callbacks = connection.run_on_commit  # each entry starts with a set of savepoints and a function
+    if not callbacks or not isinstance(callbacks[0][1], _CommitHook):
+        connection.on_commit(_CommitHook())
+        callbacks.insert(0, (set(), *callbacks.pop()[1:]))
+    hook: _CommitHook = callbacks[0][1]
+    return hook.keeper
 
 
 class AtomicBlocks:
@@ -83,7 +80,7 @@ class AtomicBlocks:
     def may_be_open(self) -> bool:
         if running_event_loop() is None:
             return bool(_in_transaction())
-        return any((connection := reference()) and connection.in_atomic_block for reference in _opened.get())
+        return any((connection := reference()) and _is_atomic(connection) for reference in _opened.get())
 
     async def is_open_in_task(self) -> bool:
         # The ORM's thread has finished the transactions of other tasks when it responds.
@@ -94,10 +91,9 @@ class AtomicBlocks:
     def keepers(self) -> list[Keeper] | None:
         if running_event_loop() is not None:
             return None if self.may_be_open() else []
-        end_finished()
         connections = [each for each in _in_transaction() if not each.closed_in_transaction and _can_commit(each)]
         # Without autocommit, the application commits after atomic() has ended, and Django then calls no hook.
-        if not all(connection.commit_on_exit for connection in connections):
+        if not all(each.commit_on_exit and hasattr(each, "run_on_commit") for each in connections):
             return None
         return [_keeper_of(connection) for connection in connections]
 
@@ -122,13 +118,18 @@ class AtomicBlocks:
         return ConfigurationError(
             f"Cannot start {run} inside atomic(), because a rollback would undo its writes after it was recorded "
             "as done. No attempt was used. Call the job through transaction.on_commit, or outside atomic(). "
+            "If several databases have a transaction, pass the outermost one to on_commit as `using`. "
             "Under ATOMIC_REQUESTS, you can also decorate the view with @transaction.non_atomic_requests."
         )
 
 
+def _is_atomic(connection: Any) -> bool:
+    return connection.in_atomic_block and connection not in _inherited
+
+
 def _in_transaction() -> list[Any]:
     """Return this thread's connections whose innermost atomic block is the application's own."""
-    return [each for each in thread_connections() if each.in_atomic_block and not _is_test_case_block(each.alias)]
+    return [each for each in thread_connections() if _is_atomic(each) and not _is_test_case_block(each.alias)]
 
 
 def _is_test_case_block(alias: str) -> bool:

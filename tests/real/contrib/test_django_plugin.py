@@ -540,6 +540,40 @@ assert is_free() and len(warned) == 1
     project.script(LOCKING + KEPT + source)
 
 
+def test_only_the_end_of_the_transaction_releases_a_lock_and_no_callback_delays_that(project):
+    source = """
+with pytest.raises(ZeroDivisionError), transaction.atomic():
+    transaction.on_commit(lambda: print("free in a callback:", is_free()))
+    transaction.on_commit(lambda: 1 / 0)
+    with suppress(ValueError), transaction.atomic():
+        block()
+        raise ValueError
+    print("free after a savepoint:", is_free())
+    block()
+"""
+    output = project.script(LOCKING + KEPT + source)
+    assert "free after a savepoint: False" in output
+    assert "free in a callback: True" in output
+
+
+def test_a_forked_child_ignores_the_transaction_of_its_parent(project):
+    source = """
+import multiprocessing
+
+def work():
+    block()
+    assert is_free() and not warned
+    assert here.once("job", key=lambda: "1")(lambda: "ran")() == "ran"
+
+with transaction.atomic():
+    child = multiprocessing.get_context("fork").Process(target=work)
+    child.start()
+    child.join()
+assert child.exitcode == 0
+"""
+    project.script(LOCKING + KEPT + source)
+
+
 def test_no_lock_is_kept_inside_a_test_case(project):
     source = """
 import unittest

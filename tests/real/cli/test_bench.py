@@ -38,7 +38,7 @@ def test_bench_measures_and_deletes_its_keys(member: str, call: str, more: tuple
     assert found["failed"] == {}
     assert sum(step["calls"] for step in found["histogram"]) == found["calls"]
     assert found["verdict"] == "pass"
-    assert parsed("ls", "-d", member) == []
+    assert parsed("ls", "coord/bench/", "-d", member) == []
     assert "p50" in output(*arguments)
 
 
@@ -58,11 +58,11 @@ def test_progress_bar_and_cleanup_after_ctrl_c(member: str, terminal: StartTermi
 
     endless = terminal("bench", "--seconds", "10000", "-d", member)
     endless.wait_for(lambda lines: " of 10000 s" in lines[0])
-    until(lambda: parsed("ls", "-d", member))
+    until(lambda: parsed("ls", "coord/bench/", "-d", member))
     endless.press(CTRL_C)
     assert endless.wait() == INTERRUPTED
     assert "Traceback" not in endless.shown
-    assert parsed("ls", "-d", member) == []
+    assert parsed("ls", "coord/bench/", "-d", member) == []
 
 
 def test_a_member_without_a_bind_address_is_rejected(workdir: Path) -> None:

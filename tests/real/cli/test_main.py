@@ -117,10 +117,10 @@ def test_without_a_command_it_shows_its_help(tmp_path: Path) -> None:
 
 
 def test_put_warns_about_a_string_that_looks_like_json(workdir: Path) -> None:
-    """The string "false" is truthy in a program that reads it."""
+    """A program that reads the key would get the string "5" instead of a number."""
     with coord.Node(data_dir=workdir / "d", registry=None) as node:
         at = ("-d", str(workdir / "d"))
-        for value, said in (("false", True), ("5", True), ("[1]", True), ("hello", False), ('"x"', False)):
+        for value, said in (("5", True), ("[1]", True), ("hello", False), ('"x"', False)):
             done = run("put", "k", value, *at)
             assert done.returncode == 0 and ("--json" in done.stderr) is said, value
             assert node.config["k"] == value

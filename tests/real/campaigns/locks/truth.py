@@ -7,7 +7,8 @@ from dataclasses import dataclass
 
 from coord._consensus.machine.lock_table import GONE, NEW_HOLD
 from coord._consensus.machine.state_machine import Machine
-from coord._consensus.raft.batch import COMMANDS, Batch
+from coord._consensus.raft.batch import COMMANDS, MEMBERSHIP, Batch
+from coord._consensus.raft.membership import membership_in
 from real.campaigns.locks.record import RequestId
 
 
@@ -44,6 +45,8 @@ def replay(batches: Iterable[Batch], name: str) -> Truth:
     for batch in batches:
         if batch.kind != COMMANDS:
             machine.skip(batch.last, batch.time)
+            if batch.kind == MEMBERSHIP:
+                machine.protocol = membership_in(batch).protocol
             continue
         for index, payload in enumerate(batch.payloads(), batch.first):
             queue = {(waiting.session, waiting.request): waiting.requested for waiting in machine.locks.queue(name)}

@@ -261,7 +261,12 @@ def test_commands(directory: str) -> None:
         here.config["k"] = 1
         assert output("get", "k", *at).strip() == "1"
         assert output("hash", *at)
-        for command in (("put", "k", "2", "--json"), ("delete", "k"), ("member", "remove", "a"), ("register", "set", "r", "v")):
+        for command in (
+            ("put", "k", "2", "--json"),
+            ("delete", "k"),
+            ("member", "remove", "a"),
+            ("register", "set", "r", "v"),
+        ):
             assert "No time is left" in error_line(5, *command, *at)
         assert run_forked("lock", "run", "free", *at, "--", "true").returncode == 0
         assert here.config.get("k", linearizable=True) == 1

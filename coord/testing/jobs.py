@@ -77,6 +77,8 @@ def run_triggered(caller: Caller, name: str, due: datetime | None, again: bool, 
         raise CoordError(f"Job {shown_job(name)} failed in {store.name}: it exceeded its time_limit or was cancelled.")
     if run.outcome == RAN and (failure := result.exception()) is not None:
         raise CoordError(f"Job {shown_job(name)} failed in {store.name}: {failure!r}") from failure
+    if run.is_skipped:
+        raise CoordError(f"Job {shown_job(name)} was not run, because its leader_only or locked decorator skipped it.")
     if result.result().outcome == BUSY:
         raise CoordError(f"Job {shown_job(name)} was not run, because it is already running. Wait for that run.")
     return schedule.record_manual_run(at, JobRun(run.outcome, run.key))

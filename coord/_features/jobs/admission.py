@@ -63,6 +63,8 @@ class Admission:
         self.slot: Hold | None = None
         #: Returns whether a waiting call gives up instead of queueing for a busy lock. May block.
         self.gives_up: Callable[[], bool] | None = None
+        #: Whether `default_timeout` replaces an endless timeout.
+        self.needs_limit = False
         #: After the last step: all holds of the run, or none if the job is busy.
         self.holds: list[Hold] = []
 
@@ -96,7 +98,10 @@ class Admission:
         """
         if self._left_after_start is not None:
             timeout = self._left_after_start
-        self._deadline = self._store.clock() + timeout_seconds(timeout, self._caller.default_timeout)
+        seconds = timeout_seconds(timeout, self._caller.default_timeout)
+        if self.needs_limit and seconds == FOREVER:
+            seconds = self._caller.default_timeout
+        self._deadline = self._store.clock() + seconds
         while holds := (yield from self._acquire_all(waits)):
             # The session may have ended during the wait for the last lock.
             if any(state_of(hold).has_ended for hold in holds[:-1]):

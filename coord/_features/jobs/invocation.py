@@ -29,7 +29,7 @@ from coord._features.jobs.resumption import NewLocks, RunHolds, RunState, awaits
 from coord._features.jobs.stacks import describe, stack_of, traceback_of
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.jobs.threads import start_thread
-from coord._features.running.enclosing import call_for
+from coord._features.running.enclosing import call_for, enclosing_works
 from coord._features.running.recording import record_loss
 from coord._features.running.skips import Skipper
 from coord._platform.logs import Log
@@ -105,6 +105,8 @@ class JobInvocation:
         self.campaign_limits: list[Callable[[bool], None]] = []
         #: Whether the call waits for another worker's run.
         self.waits = False
+        #: Whether the call's wait is limited, because the run that it waits for may be waiting for this call.
+        self._may_await_itself = False
         self.key = period.key
         self._shown_name = shown_job(period.name)
         #: The lock that the run holds exclusively.
@@ -150,7 +152,7 @@ class JobInvocation:
         return self._skipper is not None or self._find_skipper() is not None
 
     def _find_skipper(self) -> Skipper | None:
-        if self.outcome != RAN or self._end_lock.locked() or self._caller.serving.is_in_memory:
+        if self.outcome != RAN or self._end_lock.locked():
             return None
         return next((each for each in self._skippers if each.has_skipped(self.holds.losses)), None)
 
@@ -186,7 +188,14 @@ class JobInvocation:
             self._refusing_guard.reject()
 
     def insist(self) -> None:
-        """Wait for a running call, unless this run could not start after it either."""
+        """Wait for a running call, unless this run could not start after it either.
+
+        Never blocks. Call it on the caller's thread or task, because the result depends on the enclosing work.
+        """
+        # A run may await a task or thread that it has started. Only `on_busy="wait"` asks for an endless wait there.
+        holds = (work.current_hold for work in enclosing_works())
+        if not self.waits and any(hold is not None and hold.name == self.lock_name for hold in holds):
+            self._may_await_itself = self.admission.needs_limit = True
         self.waits = True
         self.admission.gives_up = self._is_hopeless
 
@@ -204,9 +213,15 @@ class JobInvocation:
                 return Unavailable(f"{failure} {reason}. The key is not done. Retry later, or call it in the leader.")
             if self._skipper is not None:
                 return Unavailable(f"{failure} {self._skipper.reason}. The key is not done. Retry later.")
+            remedy = "Retry later, or pass a longer timeout."
+            if self._may_await_itself:
+                remedy = (
+                    "A run of this job has started the call's task or thread, and must not wait for it. Make the call "
+                    "after that run, or pass lock_per_key=True if different keys may run in parallel."
+                )
             return LockTimeout(
                 f"{failure} the lock of job {self._shown_name} stayed busy until the timeout. The key is not done. "
-                "Retry later, or pass a longer timeout."
+                f"{remedy}"
             )
         state = "The key is not done."
         advice = "Retry later."

@@ -120,3 +120,32 @@ def test_the_delays_of_a_real_group_are_not_skipped(tmp_path):
         skip_retry_delays(here)
     with pytest.raises(TypeError):
         skip_retry_delays("here")
+
+
+def test_a_run_that_a_decorator_skips_is_no_success(tmp_path):
+    here, calls = coord.from_env(data_dir=tmp_path / "data"), []
+    work = here.locked("ledger", on_busy="skip")(lambda: calls.append("ran"))
+    job, report = here.once("charge", key="today")(work), here.schedule("report", LONG_PERIOD)(work)
+    with in_memory(here) as other:
+        with other.lock("ledger"):
+            assert job.run().outcome == "busy"
+            with pytest.raises(coord.Unavailable, match="key is not done"):
+                job(key="today")
+            with pytest.raises(coord.CoordError, match="skipped it"):
+                report.trigger()
+        assert (job.run().outcome, report.trigger().outcome, calls) == ("ran", "ran", ["ran", "ran"])
+
+
+def test_an_async_run_that_leader_only_skips_is_no_success(tmp_path):
+    here = coord.aio.from_env(data_dir=tmp_path / "data")
+
+    @here.once("charge", key="today")
+    @here.leader_only("billing")
+    async def charge():
+        raise AssertionError("another worker leads")
+
+    async def main():
+        return [(await charge.run()).outcome for _ in range(2)]
+
+    with in_memory(here) as other, other.election("billing").lead():
+        assert asyncio.run(main()) == ["busy", "busy"]

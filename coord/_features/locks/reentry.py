@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from coord._features.calls.caller import Caller, CallerVar, caller_of
-from coord._features.calls.steps import run
+from coord._features.calls.steps import Steps, run
 from coord._features.locks.hold import Hold, await_lease, set_retention
 from coord._features.locks.hold_state import Phase, request_of, state_of
 from coord._platform.event_loops import running_event_loop
@@ -50,7 +50,7 @@ class Retained:
         """Yield the steps of an entry, which restarts the TTL. Return False if the hold is not valid in `seconds`."""
         hold, state = self.hold, state_of(self.hold)
         if not state.is_held():
-            yield from await_lease(state.loop, hold, state.loop.clock() + seconds)
+            yield from _await_lease(hold, seconds)
         own_lease = request_of(hold).own_lease
         if state.is_held() and (ttl is not None or own_lease is not None):
             # The longer TTL applies, because the hold protects the work of the earlier entries too.
@@ -133,8 +133,13 @@ def await_protection(hold: Hold) -> bool:
     if state.has_ended:
         return state.phase is Phase.KEPT
     if not state.is_held() and running_event_loop() is None:
-        run(await_lease(state.loop, hold, state.loop.clock() + state.caller.default_timeout))
+        run(_await_lease(hold, state.caller.default_timeout))
     return state.is_held()
+
+
+def _await_lease(hold: Hold, seconds: float) -> Steps:
+    loop = state_of(hold).loop
+    yield from await_lease(loop, hold, loop.clock() + seconds)
 
 
 def of_hold(hold: Hold) -> Retained | None:

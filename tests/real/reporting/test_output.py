@@ -59,7 +59,7 @@ def views_of(site, web, registry):
 
     lines = [line + form for line in COMMANDS for form in ("", " -o json")]
     return {
-        **{f"coord {line}": partial(command, line) for line in [*lines, "ls"]},
+        **{f"coord {line}": partial(command, line) for line in [*lines, "ls coord/", "ls"]},
         **{f"GET /{path}": partial(page, path) for path in PAGES},
         "metrics": lambda: normalize.metrics(generate_latest(registry).decode()),
     }

@@ -540,6 +540,10 @@ class Coordinator:
         Unavailable, whose message says when to retry. It also raises Unavailable if a decorator below the job skips the
         function. For a key without attempts it raises QuotaExceeded, which is not retryable.
 
+        A run must not wait for another thread or task that makes such a call of the same job, unless `lock_per_key`
+        separates their keys. If that thread or task has a copy of the run's context, as with `asyncio.gather`, and
+        neither `on_busy` nor `timeout` is given, the call raises LockTimeout after `default_timeout`.
+
         name: the job's name, or a function of the call's arguments that returns it. A string is never formatted.
         key: the period key, such as "2026-12-20", or a function that returns it. The function may return None to skip
             the call. A period key has 1 to 200 bytes in UTF-8, and must not be reused after a different key.
@@ -819,8 +823,8 @@ class Coordinator:
         In a process that does not serve, a manual run campaigns only for that call. The same applies in a process that
         has hooks for the election but has not volunteered, and scheduled runs do not campaign there at all.
 
-        Under `in_memory`, a run that this decorator skips counts as a success. The job cannot see this decorator if one
-        in between does not use `functools.wraps`, so a skipped call then raises NotHeld.
+        The job cannot see this decorator if one in between does not use `functools.wraps`, so a skipped call then
+        raises NotHeld.
 
         `lock_delay` is the same as for `lock`. Raises TypeError in the same cases as `locked`.
         """

@@ -302,6 +302,7 @@ async def _execute(bridge: Bridge, job: JobSettings, run: JobInvocation, call: C
             if not is_late:  # a timeout must not wait for the executor calls that it has left running
                 await outcome_of(finished)
             raise
+        left.ask_to_stop()  # a call that runs until `stopping` would otherwise keep the job forever
         await outcome_of(_finish(run, None, left))
     except (asyncio.CancelledError, GeneratorExit):
         raise  # `finish` may still need the hold

@@ -67,7 +67,7 @@ class _RunInExecutor:
             return original(executor, func, *arguments)
         call = ExecutorCall(owners)
         if executor is None or type(executor) is ThreadPoolExecutor:
-            return _Outcome(original(executor, partial(call.run, func), *arguments), call)
+            return _Outcome(original(executor, _Tracked(call.run, func), *arguments), call)
         # Other executors may pickle the function.
         return _Outcome(original(_Recorder(executor, call), func, *arguments), call)
 
@@ -83,6 +83,13 @@ def _is_exempt(function: Any, loop: asyncio.AbstractEventLoop) -> bool:
         # In debug mode, the loop looks names up in a method of its own.
         return function.__self__ is loop or str(getattr(function, "__module__", "")).startswith("coord.")
     return function is socket.getaddrinfo or function is socket.getnameinfo
+
+
+class _Tracked(partial[Any]):
+    """A function with `ExecutorCall.run` around it. If a default executor pickles it, the function runs untracked."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return partial, self.args
 
 
 class _Recorder(Executor):

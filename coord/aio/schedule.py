@@ -98,6 +98,7 @@ class AsyncSchedule(Schedule):
                     raise
                 if exits:
                     raise exits.pop()
+                left.ask_to_stop()  # a call that runs until `stopping` would otherwise keep the job forever
 
         work.run(self._bind(due, hold), partial(check_result, what="schedule"), wait, self.function.is_async)
 

@@ -83,6 +83,8 @@ class LeftCalls:
     def ask_to_stop(self) -> bool:
         """Set `stopping` if calls keep the hold, and return whether they do."""
         if keeps_hold := self.keeps_hold:
+            if (run := self.hold.losses.run) is not None:
+                run.close()  # the job's function has ended, so this signal cannot have cut it short
             self.hold.ask_to_stop()
         return keeps_hold
 

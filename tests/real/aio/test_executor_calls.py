@@ -1,6 +1,7 @@
 """A hold outlasts a task that is cancelled while it awaits a call on an executor."""
 
 import asyncio
+import pickle
 import socket
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -9,6 +10,9 @@ from contextlib import asynccontextmanager, suppress
 import pytest
 
 import coord
+from coord._features.calls.caller import caller_of
+from coord._features.jobs import operations
+from coord._features.jobs.store import CoordinatorStore
 from coord._records.names import election_lock, job_lock
 from real.aio.support import lose_session, one, run, soon
 from support.waiting import MAX_WAIT
@@ -225,6 +229,69 @@ def test_a_job_that_has_timed_out_records_its_failure_after_the_thread():
     run(main())
 
 
+@pytest.mark.parametrize("kind", ["once", "schedule"])
+def test_a_job_that_returns_asks_its_thread_to_stop_and_then_succeeds(kind):
+    async def main():
+        async def work(hold):
+            if step.hold is None:
+                child = asyncio.create_task(step.work(hold))
+                await soon(step.started.is_set)
+                await cancel(child)
+
+        async with stepping() as (here, step):
+            task = asyncio.create_task(start(here, kind, work))
+            await soon(lambda: step.hold and step.hold.stopping.is_set())
+            assert await stays_held(here, job_lock("mail"))
+            step.may_end.set()
+            await task
+            await soon(lambda: not step.hold.held())
+            assert not step.hold._state.was_lost
+            assert "'done'" in repr(await here.config.items("coord/"))
+
+    run(main())
+
+
+def test_a_job_that_returns_during_a_stop_counts_although_its_thread_sees_stopping():
+    async def main():
+        def poll(hold):
+            step.started.set()
+            hold.stopping.wait(2 * MAX_WAIT)
+
+        async with stepping() as (here, step):
+
+            @here.once("mail", key="k")
+            async def job(hold):
+                child = asyncio.create_task(asyncio.to_thread(poll, hold))
+                await soon(lambda: here.sync._caller.is_ending_work)
+                await cancel(child)
+                return "fallback"
+
+            task = asyncio.create_task(job())
+            await soon(step.started.is_set)
+            await here.stop(2 * MAX_WAIT)
+            assert await task == "fallback"
+
+    run(main())
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+@pytest.mark.parametrize("kind", ["once", "schedule"])
+def test_an_operator_cancels_a_job_that_waits_for_its_thread(kind, is_cancelled):
+    async def main():
+        async with stepping() as (here, step):
+            task = asyncio.create_task(start(here, kind, step.work, lock_delay=0))
+            await soon(step.started.is_set)
+            if is_cancelled:
+                step.task.cancel()
+                await soon(step.hold.stopping.is_set)
+            await here.call(operations.cancel, CoordinatorStore(caller_of(here.sync)), "mail", "an operator")
+            await soon(lambda: step.is_cancelled and not step.hold._request.is_in_use)
+            await asyncio.gather(task, return_exceptions=True)
+            await here.stop(2 * MAX_WAIT)  # does not wait for the thread
+
+    run(main())
+
+
 def test_a_candidate_leads_again_after_the_thread_of_its_previous_block():
     async def main():
         async def lead():
@@ -312,6 +379,22 @@ def test_results_and_exceptions_of_calls_are_unchanged():
             assert await loop.run_in_executor(executor=None, func=list) == []
             with pytest.raises(ValueError, match="invalid literal"):
                 await loop.run_in_executor(None, int, "x")
+
+    run(main())
+
+
+def test_a_default_executor_may_pickle_the_function():
+    class Pickling(ThreadPoolExecutor):
+        """Stands for the InterpreterPoolExecutor of Python 3.14."""
+
+        def submit(self, fn, /, *arguments):
+            return super().submit(pickle.loads(pickle.dumps(fn)), *arguments)
+
+    async def main():
+        loop = asyncio.get_running_loop()
+        async with one() as here, here.lock("mail"):
+            loop.set_default_executor(Pickling(1))
+            assert await loop.run_in_executor(None, abs, -1) == 1
 
     run(main())
 

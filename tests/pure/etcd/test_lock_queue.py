@@ -177,7 +177,8 @@ def test_older_releases_can_read_a_ranked_value():
     lock = Lock()
     claim = lock.enqueue(priority=7)
     (pair,) = lock.pairs.values()
-    assert pair.value.endswith(to_json(claim._asdict())[1:])
+    older_fields = {name: value for name, value in claim._asdict().items() if name != "function"}
+    assert pair.value.endswith(to_json(older_fields)[1:])
 
 
 # -- Waiters

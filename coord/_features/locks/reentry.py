@@ -18,7 +18,6 @@ from coord._features.calls.caller import Caller, CallerVar, caller_of
 from coord._features.calls.steps import Steps, run
 from coord._features.locks.hold import Hold, await_lease, set_retention
 from coord._features.locks.hold_state import Phase, request_of, state_of
-from coord._platform.event_loops import running_event_loop
 from coord._platform.logs import Log
 from coord.errors import CoordError, LockLost, OutcomeUnknown
 
@@ -132,7 +131,7 @@ def await_protection(hold: Hold) -> bool:
     state = state_of(hold)
     if state.has_ended:
         return state.phase is Phase.KEPT
-    if not state.is_held() and running_event_loop() is None:
+    if not state.is_held() and not state.loop.must_not_wait():
         run(_await_lease(hold, state.caller.default_timeout))
     return state.is_held()
 

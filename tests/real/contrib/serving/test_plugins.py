@@ -365,8 +365,12 @@ except coord.ConfigurationError as error:
 with coord.open(data_dir=os.environ["DATA"]) as scoped:
     scoped.config["migrated"] = True
 say("threads:", len(sys._current_frames()))
-here.on_leader(lambda leadership: say("blocked:", *(each.name for each in signal.pthread_sigmask(0, ()))))
-here.on_leader(lambda leadership: say("worker", uwsgi.worker_id(), "reads", here.config["migrated"]))
+
+@here.on_leader
+def lead(leadership):
+    say("blocked:", *(each.name for each in signal.pthread_sigmask(0, ())))
+    say("worker", uwsgi.worker_id(), "reads", here.config["migrated"])
+
 coord.contrib.wsgi.serve(here)
 say("threads:", len(sys._current_frames()))
 application = print

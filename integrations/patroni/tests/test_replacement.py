@@ -15,6 +15,9 @@ from support.waiting import until
 class Config(dict):
     put = dict.__setitem__
 
+    def entry(self, key, max_age):
+        return self.get(key)
+
     def compare_and_set(self, key, value, revision):
         self.setdefault(key, value)
 

@@ -367,7 +367,7 @@ class Lock:
             value=self._value,
             cached=self._cached,
             metric_label=self._metric_label,
-            is_retained=None if self._transactions is None else self._is_retained,
+            before_release=None if self._transactions is None else self._is_retained,
         )
 
     def _steps_in_transactions(self, acquisition: Acquisition) -> Steps:

@@ -47,7 +47,7 @@ def test_the_first_read_waits_until_the_member_has_caught_up(host, monkeypatch):
     c.start()
     replica_of(c).freshness.started_at -= 2 * MAX_WAIT  # as after a slow replay
     with ThreadPoolExecutor() as pool:
-        read = pool.submit(c.config.get, "flag")
+        read = pool.submit(c.config.get, "flag", max_age=float("inf"))
         until(lambda: read.done() or replica_of(c).service.queries._held)
         a.start()
         assert read.result(MAX_WAIT) == "new"

@@ -113,7 +113,7 @@ from coord._backends.member import MemberBackend
 build = MemberBackend._build
 MemberBackend._build = lambda *arguments: time.sleep(1) or build(*arguments)
 start_alone = MemberBackend._start_alone
-MemberBackend._start_alone = lambda self, loop, directory, timeout: start_alone(self, loop, directory, 60)
+MemberBackend._start_alone = lambda self, loop, timeout: start_alone(self, loop, 60)
 os._exit(main("""
 
 

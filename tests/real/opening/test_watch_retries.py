@@ -136,7 +136,8 @@ def test_on_end_receives_that_error_if_the_watch_is_not_awaited(outage):
 @pytest.mark.parametrize("form", ["sync", "entered"])
 @pytest.mark.parametrize("is_loading", [False, True])
 def test_without_the_argument_an_error_names_it_while_a_server_loads(outage, monkeypatch, form, is_loading):
-    monkeypatch.setattr(frameworks, "is_loading", lambda: is_loading)
+    """The watch waits for the group in most servers, but not in a lifespan under uvicorn alone."""
+    monkeypatch.setattr(outage.here._caller.serving, "is_in_lifespan_startup", is_loading)
     with pytest.raises(coord.Unavailable, match="the store is away") as caught:
         use(outage, form, print)
     assert ("retry=True" in str(caught.value)) == is_loading

@@ -78,7 +78,7 @@ def test_the_second_loop_has_its_own_election(here, console):
     second = console(code.replace("wait(1)", "wait(0.05)"))
     name = second.ask("here.name").strip("'")
     until(lambda: name in command("elections", "coord election ls").partition("refunds")[2], "a second candidate")
-    assert [each.ask(inline("elections", "refunds.is_leader")) for each in (first, second)] == ["True", "False"]
+    assert [each.ask("refunds.is_leader") for each in (first, second)] == ["True", "False"]
     first.ask(inline("elections", "refunds.resign"))
     until(lambda: here.config["refunds/poller"] == name, "the second loop moves")
     assert second.ask(inline("elections", "here.election(") + ".name") == first.ask("here.name")

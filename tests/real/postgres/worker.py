@@ -52,6 +52,8 @@ class Worker:
         self._here = coord.connect(self._url, name=self._name, options=self._options, timeout=MAX_WAIT)
 
     def stop(self):
+        for name in list(self._holds):  # a stop would wait for the pool's threads, which have acquired them
+            self.release(name)
         self._here.stop(MAX_WAIT)
 
     def set_clock(self, offset):

@@ -180,7 +180,7 @@ class Attempts:
     def _limit(self, seconds: float) -> None:
         now = self._caller.clock()
         seconds = self.arguments["timeout"] = max(0.001, min(seconds, self._deadline - now))
-        self._attempt_ends_at = now + 0.9 * seconds  # timeouts are rounded on their way
+        self._attempt_ends_at = now + 0.9 * seconds  # an attempt may round its timeout down
 
     def _check_outage(self) -> None:
         """Raise Unavailable if the group is known to be unavailable, unless the caller is of a kind that waits."""

@@ -34,10 +34,10 @@ def start(tmp_path: Path, *arguments: str) -> subprocess.Popen[str]:
 def left_behind(tmp_path: Path) -> list[str]:
     """Return the files in the benchmark's temporary directory, and the processes whose command line names it."""
     found = [str(path) for path in (tmp_path / "data").iterdir()]
-    for path in Path("/proc").glob("[0-9]*/cmdline"):
+    for process in Path("/proc").glob("[0-9]*"):
         try:
-            command = path.read_text()
-        except OSError:
+            command = (process / "cmdline").read_text()
+        except OSError:  # the process has exited
             continue
         if str(tmp_path / "data") in command:
             found.append(command)

@@ -52,11 +52,11 @@ def roles(server):
 def children(server):
     """Return the server's descendants. Since Python 3.14, a fork server is the parent of `multiprocessing` children."""
     found = set()
-    for path in Path("/proc").glob("[0-9]*/stat"):
+    for process in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):  # the process has exited
-            state, _, _, session = path.read_text().rpartition(")")[2].split()[:4]
+            state, _, _, session = (process / "stat").read_text().rpartition(")")[2].split()[:4]
             if int(session) == server.process.pid and state != "Z":
-                found.add(int(path.parent.name))
+                found.add(int(process.name))
     return found - {server.process.pid}
 
 

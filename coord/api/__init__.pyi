@@ -1,1 +1,0 @@
-"""Type checkers do not see `coord._platform.old_paths`, so this stub declares the old path that the manual named."""

@@ -1,1 +1,0 @@
-from coord._features.cluster import Cluster as Cluster

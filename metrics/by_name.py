@@ -15,8 +15,8 @@ from typing import NamedTuple, Protocol
 
 from coord._client import counters as events
 from coord._client.counters import Counters, Event
+from coord._logs.logs import Log
 from coord._platform.clock import clock
-from coord._platform.logs import Log
 from coord._records.job_summary import JobSummary
 from coord._records.names import ELECTION as ELECTION_PREFIX
 from coord._records.names import JOB as JOB_PREFIX

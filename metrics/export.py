@@ -13,11 +13,11 @@ from contextlib import contextmanager
 from functools import partial
 from typing import TYPE_CHECKING
 
+from coord._logs.logs import Log
+from coord._logs.warn_once import WarnOnce
 from coord._platform import forks
 from coord._platform.interrupts import reraise_interrupt
-from coord._platform.logs import Log
 from coord._platform.mutexes import new_rlock
-from coord._platform.warn_once import WarnOnce
 from coord.errors import ConfigurationError
 from coord.metrics import multiprocess_files, siblings
 from coord.metrics.default_registry import Unset

@@ -61,7 +61,7 @@ _ACCEPT_RETRY_SECONDS = 0.1
 
 
 class Health(Reports, Protocol):
-    """The interface of `coord.health.Health`. Each check returns "" if it passes, or the reason why it failed."""
+    """The interface of `Health`. Each check returns "" if it passes, or the reason why it failed."""
 
     def alive(self) -> str: ...
     def ready(self) -> str: ...

@@ -14,10 +14,10 @@ from contextlib import suppress
 from prometheus_client.metrics_core import Metric
 from prometheus_client.multiprocess import MultiProcessCollector
 
+from coord._logs.logs import Log
+from coord._logs.warn_once import WarnOnce
 from coord._platform.clock import clock
 from coord._platform.forks import ForkGuard
-from coord._platform.logs import Log
-from coord._platform.warn_once import WarnOnce
 from coord.metrics import names
 from coord.metrics.collector import MetricsSource, NodeCollector
 from coord.metrics.families import LOCK

@@ -42,7 +42,7 @@ _POLICY = (
 
 
 class Reports(Protocol):
-    """The part of `coord.health.Health` that supplies the page's data."""
+    """The part of `Health` that supplies the page's data."""
 
     def _page_report(self, redact: bool) -> str: ...
     def _jobs_report(self, redact: bool) -> str: ...

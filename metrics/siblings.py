@@ -18,8 +18,8 @@ from typing import NamedTuple
 
 import msgpack
 
+from coord._logs.logs import Log
 from coord._platform import files, processes
-from coord._platform.logs import Log
 from coord._platform.temporary import is_own_file, own_directory, temporary_root, user_id
 from coord.metrics.families import FAMILIES, Key
 from coord.metrics.periodic_writer import PeriodicWriter

@@ -16,7 +16,7 @@ from typing import Any, NoReturn
 import pytest
 from hypothesis import HealthCheck, settings
 
-from coord._platform import logs
+from coord._logs import logs
 from coord.transports.zeromq import ZeroMQTransport
 from support import depth, durations, leaks, logged_errors, parallelism, server_starts, skips, windows
 from support.checkout import TESTS

@@ -16,8 +16,8 @@ from typing import Any, NamedTuple
 
 from coord._platform.files import read_bytes
 from coord._platform.interrupts import reraise_interrupt
-from coord._platform.paths import expand_path
 from coord._platform.sockets import AF_UNIX, HAS_UNIX_SOCKETS
+from coord._settings.paths import expand_path
 from coord.errors import ConfigurationError, Unsupported
 from coord.transports.port_file import HOST, Port, read_port
 

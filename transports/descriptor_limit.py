@@ -12,8 +12,8 @@ import math
 import os
 import sys
 
-from coord._platform.logs import Log
-from coord._platform.warn_once import WarnOnce
+from coord._logs.logs import Log
+from coord._logs.warn_once import WarnOnce
 
 if sys.platform != "win32":
     import resource

@@ -12,8 +12,8 @@ from typing import Any, NamedTuple
 import zmq
 import zmq.backend
 
+from coord._logs.logs import Log
 from coord._platform.descriptors import close_socket_if
-from coord._platform.logs import Log
 from coord._platform.polling import WRITABLE
 from coord.transports import nonblocking
 from coord.transports.address import Address, Target

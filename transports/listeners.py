@@ -15,8 +15,8 @@ from functools import partial
 
 import zmq
 
+from coord._logs.logs import Log
 from coord._platform.descriptors import owned_socket
-from coord._platform.logs import Log
 from coord._platform.sockets import AF_UNIX
 from coord.errors import ConfigurationError
 from coord.transports.address import Address, bind_endpoint, endpoint_of, explain_bind

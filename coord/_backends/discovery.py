@@ -15,14 +15,14 @@ from coord._backends.member_config import MemberConfig, generate_name, own_addre
 from coord._consensus.raft.membership import is_name
 from coord._consensus.storage.directory import IDENTITY, DamagedIdentity, make, read_identity
 from coord._consensus.storage.files import OsFiles
+from coord._logs.logs import Log
 from coord._platform.clock import clock
 from coord._platform.files import read_bytes, remove, sync
 from coord._platform.interfaces import interface_addresses
 from coord._platform.interrupts import reraise_interrupt
-from coord._platform.logs import Log
 from coord._platform.ownership import keep_owner
-from coord._platform.paths import expand_path
 from coord._process import startups
+from coord._settings.paths import expand_path
 from coord.errors import ConfigurationError, Unavailable
 from coord.transports.address import Address, endpoint_of, parse_bind, parse_peer
 

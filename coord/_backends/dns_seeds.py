@@ -16,10 +16,10 @@ from collections.abc import Sequence
 from functools import partial
 from typing import NamedTuple
 
+from coord._logs.logs import Log
 from coord._platform.clock import clock
 from coord._platform.dns import DnsAnswer, Lookup
-from coord._platform.logs import Log
-from coord._platform.strings import split_list
+from coord._text.strings import split_list
 from coord.errors import ConfigurationError
 from coord.transports.address import HOST_BYTES_MAX, endpoint_of
 

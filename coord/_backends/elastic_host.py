@@ -16,8 +16,8 @@ from coord._backends.helper import Helper
 from coord._backends.host import Host, HostSelector
 from coord._consensus.storage.directory import is_locked
 from coord._consensus.wire.client_messages import Declined
+from coord._logs.logs import blocking_logger
 from coord._platform.clock import clock
-from coord._platform.logs import blocking_logger
 from coord._platform.spawn import SpawnError
 from coord._platform.threads import is_awaited
 from coord._process import stop_limits

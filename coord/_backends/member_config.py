@@ -16,12 +16,12 @@ from coord._consensus.advice import Deployment, deployment_of
 from coord._consensus.raft.membership import is_long, is_name, membership_of
 from coord._consensus.raft.membership_changes import fits
 from coord._consensus.security.keys import Keys, check_keys
+from coord._logs.logs import Log
 from coord._member.seeds import Seeds
-from coord._platform import variables
 from coord._platform.containers import ephemeral_platform
 from coord._platform.dns import Lookup
-from coord._platform.logs import Log
-from coord._platform.strings import shortened, split_list
+from coord._settings import variables
+from coord._text.strings import shortened, split_list
 from coord.errors import ConfigurationError
 from coord.metrics.default_registry import GLOBAL_REGISTRY, Registry, Unset
 from coord.options import Options

@@ -22,9 +22,9 @@ from coord._features.jobs.listing import overview_of, runs_of
 from coord._features.jobs.records import NEWEST
 from coord._features.jobs.sets.definition import SETS
 from coord._features.jobs.store import CoordinatorStore
+from coord._logs.logs import Log
 from coord._member.metric_values import metric_values_of, round_trips_of
 from coord._member.replica import member_of
-from coord._platform.logs import Log
 from coord._platform.threads import Dispatcher
 from coord._records.job_pause import Pause, active_pauses, expired_pause_path, pause_path, read_pause
 from coord._records.job_record import DONE

@@ -17,14 +17,15 @@ from coord._client.loop import Loop
 from coord._client.remote.engine import Remote
 from coord._consensus.storage.directory import IDENTITY
 from coord._features.calls.caller import HasCaller, caller_of
+from coord._logs.logs import Log
+from coord._logs.warn_once import WarnOnce
 from coord._member.replica import member_of
-from coord._platform import containers, setting_warnings, variables
-from coord._platform.logs import Log
-from coord._platform.paths import expand_path
-from coord._platform.setting_warnings import Mistake
-from coord._platform.warn_once import WarnOnce
+from coord._platform import containers
 from coord._process import frameworks
 from coord._process.coordinators.lifecycle import StartGuard
+from coord._settings import setting_warnings, variables
+from coord._settings.paths import expand_path
+from coord._settings.setting_warnings import Mistake
 from coord.errors import ConfigurationError
 
 _log = Log("coord.host")

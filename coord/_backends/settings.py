@@ -16,13 +16,14 @@ from typing import Any, Literal
 import coord.peer_list as peer_list
 from coord._backends.stores import Store, store_of
 from coord._consensus.security.keys import Keys, with_allowed
-from coord._platform import forks, variables
+from coord._platform import forks
 from coord._platform.files import read_bytes
-from coord._platform.passwords import without_passwords
-from coord._platform.paths import expand_path
-from coord._platform.strings import decode_settings, split_list, unquote
-from coord._platform.time_text import parse_duration
-from coord._platform.variables import BOOLEANS, COUNTS, SWITCHES, TEXTS, name_of
+from coord._settings import variables
+from coord._settings.paths import expand_path
+from coord._settings.variables import BOOLEANS, COUNTS, SWITCHES, TEXTS, name_of
+from coord._text.passwords import without_passwords
+from coord._text.strings import decode_settings, split_list, unquote
+from coord._text.time_text import parse_duration
 from coord.errors import ConfigurationError
 from coord.options import Options
 from coord.peer_list import DnsName

@@ -26,15 +26,15 @@ from coord._consensus.wire.version import NEWEST
 from coord._features.calls.status import Status
 from coord._features.coordinator import Coordinator
 from coord._features.elections.local_leader import LocalHost
+from coord._features.health import Health, WorkerHealth
 from coord._features.healthcheck import watch_health
+from coord._logs.logs import Log
 from coord._platform.clock import clock
 from coord._platform.green_threads import is_gevent_patched
-from coord._platform.logs import Log
-from coord._platform.paths import expand_path
 from coord._platform.platforms import HAS_HELPER_PROCESSES, require_posix
 from coord._process import shutdown, stop_limits
+from coord._settings.paths import expand_path
 from coord.errors import ConfigurationError, CoordError
-from coord.health import Health, WorkerHealth
 from coord.metrics import multiprocess_files
 from coord.metrics.export import expose, parse_metrics_address
 from coord.metrics.shared import Publisher, SharedSource

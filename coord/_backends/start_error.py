@@ -21,7 +21,7 @@ from coord._consensus.storage.recovery import is_segment_name
 from coord._platform.files import NO_FOLLOW, open_stream, remove
 from coord._platform.interrupts import ignoring, interrupt_in
 from coord._platform.ownership import keep_owner
-from coord._platform.passwords import without_passwords
+from coord._text.passwords import without_passwords
 from coord.errors import ClosedError, IdentityError
 
 #: Because of its prefix, every release accepts this file in a directory whose other files were deleted.

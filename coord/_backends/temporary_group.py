@@ -19,12 +19,13 @@ from coord._backends.member_config import MemberConfig
 from coord._backends.shared import SharedBackend
 from coord._features.calls.caller import caller_of
 from coord._features.coordinator import Coordinator, backend_of, set_backend
-from coord._platform import forks, variables
-from coord._platform.logs import Log
+from coord._logs.logs import Log
+from coord._platform import forks
 from coord._platform.modules import imported
 from coord._process import frameworks
 from coord._process.coordinators.lifecycle import GroupChoice
 from coord._process.who_serves import Evidence
+from coord._settings import variables
 from coord.metrics.default_registry import Registry, Unset
 
 _log = Log("coord.host")

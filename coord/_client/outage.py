@@ -6,7 +6,7 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
-from coord._platform.logs import Log
+from coord._logs.logs import Log
 
 _log = Log("coord.net")
 

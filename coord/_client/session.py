@@ -18,7 +18,7 @@ from coord._consensus.machine import commands, fields, replies, sessions
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.raft.batch import encode_entry
 from coord._consensus.wire.owner_names import shown
-from coord._platform.logs import Log
+from coord._logs.logs import Log
 from coord.errors import ClosedError, CoordError, OutcomeUnknown, QuotaExceeded
 
 if TYPE_CHECKING:

@@ -21,7 +21,7 @@ from typing import Any, NoReturn, Protocol
 from coord._features.running.skips import Skipper
 from coord._features.shown_signature import ShownSignature, has_strings, hide_annotations, signature_of
 from coord._features.usage import decorator_order, misuse
-from coord._platform.callbacks import check_callable, check_result, check_sync, implementation, is_async, name_of
+from coord._features.usage.callbacks import check_callable, check_result, check_sync, implementation, is_async, name_of
 
 #: The name of a lock or job: a literal string, or a function of the call's arguments.
 Name = str | Callable[..., str]

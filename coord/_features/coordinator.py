@@ -19,6 +19,7 @@ from coord._features.cluster import Cluster
 from coord._features.config.config_map import ConfigMap
 from coord._features.elections import decorators as elections
 from coord._features.elections.election import Election, LeaderHook
+from coord._features.health import Health
 from coord._features.jobs import once as jobs
 from coord._features.jobs import schedule as schedules
 from coord._features.jobs.once import NO_KEY, JobDecorator
@@ -45,7 +46,6 @@ from coord._features.work import Wrapper, add_wrapper
 from coord._platform import forks
 from coord._process import server, sigterm
 from coord.errors import ClosedError, ConfigurationError
-from coord.health import Health
 from coord.options import Options
 
 T = TypeVar("T")

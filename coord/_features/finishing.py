@@ -24,7 +24,7 @@ from coord._features.jobs.timer import TIMER
 from coord._features.locks import closing
 from coord._features.locks.lock import has_outage
 from coord._features.recipes.shards.worker import WORKERS
-from coord._platform.logs import Log
+from coord._logs.logs import Log
 from coord._process import stop_limits
 from coord._process.exit_threads import has_children
 from coord._process.shutdown import grace_seconds

@@ -1,6 +1,6 @@
 """The application's health check. A coordinator keeps its session only while the check passes.
 
-`coord._client.session` handles missed heartbeats. The checks for HTTP probes are in `coord.health`.
+`coord._client.session` handles missed heartbeats. The checks for HTTP probes are in `health.py`.
 """
 
 from __future__ import annotations
@@ -11,10 +11,10 @@ from concurrent.futures import Future
 from contextvars import Context
 from typing import TYPE_CHECKING
 
-from coord._platform.callbacks import check_result
-from coord._platform.logs import Log
-from coord._platform.passwords import without_passwords
+from coord._features.usage.callbacks import check_result
+from coord._logs.logs import Log
 from coord._platform.threads import ReentrantEvent
+from coord._text.passwords import without_passwords
 from coord.errors import CoordError
 
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ import weakref
 from coord._client.loop import Loop
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.jobs.stacks import stack_of
-from coord._platform.logs import Log
+from coord._logs.logs import Log
 from coord._platform.threads import RunningCallback
 
 _log = Log("coord.host")

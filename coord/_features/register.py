@@ -35,7 +35,7 @@ from coord._features.running import lost_terms
 from coord._features.signatures import Updated
 from coord._features.usage import misuse
 from coord._features.usage.arguments import check_name, check_ttl
-from coord._platform.callbacks import check_sync
+from coord._features.usage.callbacks import check_sync
 from coord.errors import (
     ConfigurationError,
     Conflict,

@@ -17,8 +17,8 @@ from coord._durations import in_seconds
 from coord._features.calls.caller import Caller, HasCaller, caller_of
 from coord._features.running.recording import record_loss_hook, record_session_id, record_state
 from coord._features.usage import decorator_order
-from coord._platform.callbacks import check_ignored, check_sync
-from coord._platform.logs import Log
+from coord._features.usage.callbacks import check_ignored, check_sync
+from coord._logs.logs import Log
 
 if TYPE_CHECKING:
     from coord._client.loop import Loop

@@ -14,7 +14,7 @@ from inspect import Parameter, Signature, signature, unwrap
 from types import MappingProxyType, NoneType
 from typing import Any, ForwardRef, get_type_hints
 
-from coord._platform.callbacks import implementation
+from coord._features.usage.callbacks import implementation
 
 if sys.version_info >= (3, 14):
     from annotationlib import Format, get_annotations

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from inspect import unwrap
 from typing import Any
 
-from coord._platform.callbacks import implementation, name_of
+from coord._features.usage.callbacks import implementation, name_of
 
 _NO_MODULE: dict[str, Any] = {}
 

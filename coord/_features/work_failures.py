@@ -15,11 +15,10 @@ from coord._features.config.config_map import ConfigMap
 from coord._features.elections.leadership import Leadership
 from coord._features.jobs.stacks import describe, traceback_of
 from coord._features.locks.hold_state import request_of
-from coord._platform.exit_requests import is_clean_exit
+from coord._logs.logs import Log
 from coord._platform.interrupts import ignoring
-from coord._platform.logs import Log
 from coord._platform.mutexes import new_lock
-from coord._platform.passwords import without_passwords
+from coord._process.exit_requests import is_clean_exit
 from coord._records.job_attempts import stored_error, stored_traceback
 from coord._records.stored_values import text_in
 from coord._records.work import Work
@@ -32,6 +31,7 @@ from coord._records.work_failure import (
     probation_after,
 )
 from coord._reporting.failure_rows import newest_first
+from coord._text.passwords import without_passwords
 from coord.errors import Conflict, CoordError, Unavailable
 
 _log = Log("coord.dashboard")

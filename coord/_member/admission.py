@@ -18,11 +18,11 @@ from coord._consensus.raft.membership_changes import record_address
 from coord._consensus.wire.frame import Identity
 from coord._consensus.wire.peer_codec import TEXT_BYTES_MAX
 from coord._consensus.wire.peer_messages import Introduction, SeedStatus, Seek
+from coord._logs.logs import Log
 from coord._member.elastic.spares import Spares
 from coord._member.joining import Joining
 from coord._member.membership_requests import MembershipRequests
 from coord._member.state import ReplicaState
-from coord._platform.logs import Log
 from coord.errors import ConfigurationError
 from coord.transports.address import parse_peer
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from coord._consensus.storage.directory import DataDirectory
 from coord._consensus.storage.files import Files
-from coord._platform.logs import Log
+from coord._logs.logs import Log
 
 _log = Log("coord.host")
 

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from coord._consensus.storage.wal import is_full
+from coord._logs.logs import Log
 from coord._member.state import ReplicaState
-from coord._platform.logs import Log
 from coord.errors import StorageError
 
 _log = Log("coord.wal")

@@ -44,6 +44,7 @@ from coord._consensus.wire.peer_messages import (
     SeedMessage,
     SurveyReport,
 )
+from coord._logs.logs import Log
 from coord._member.assessments import Assessments
 from coord._member.clients.service import Service
 from coord._member.discovery import Discovery
@@ -56,7 +57,6 @@ from coord._member.refusals import Refusals
 from coord._member.registers import Registers
 from coord._member.state import ReplicaState
 from coord._member.survey import Survey
-from coord._platform.logs import Log
 from coord.transports.base import Arrival
 
 _log = Log("coord.net")

@@ -10,8 +10,8 @@ from typing import NamedTuple
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.raft.batch import NOOP, Batch
 from coord._consensus.raft.membership import is_name
+from coord._logs.logs import Log
 from coord._member.state import ReplicaState
-from coord._platform.logs import Log
 
 _log = Log("coord.raft")
 

@@ -14,9 +14,9 @@ from coord._consensus.raft.initial_state import InitialState
 from coord._consensus.raft.messages import SnapshotMeta
 from coord._consensus.storage.base import Storage
 from coord._consensus.storage.extents import StoredBatch
+from coord._logs.logs import Log
 from coord._member import snapshots
 from coord._member.replay import Replayed
-from coord._platform.logs import Log
 from coord.errors import StorageError
 from coord.options import Options
 

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from coord._consensus.advice import how_to_rescue_data
 from coord._consensus.storage.needed_files import FileCheck
+from coord._logs.logs import Log
 from coord._member.state import ReplicaState
-from coord._platform.logs import Log
 from coord._reporting.member_problems import describe_missing_files
 
 _log = Log("coord.wal")

@@ -6,8 +6,8 @@ from collections.abc import Callable
 from functools import wraps
 from typing import ParamSpec, TypeVar
 
-from coord._platform.logs import Log
-from coord._platform.warn_once import WarnOnce
+from coord._logs.logs import Log
+from coord._logs.warn_once import WarnOnce
 
 _log = Log("coord.host")
 

@@ -13,9 +13,9 @@ from coord._consensus.raft.messages import Unknown
 from coord._consensus.raft.quorum import majority
 from coord._consensus.wire.frame import Identity, group_hash
 from coord._consensus.wire.peer_codec import encode
+from coord._logs.logs import Log
 from coord._member.joining import Joining
 from coord._member.state import UNKNOWN_PEERS_MAX, ReplicaState
-from coord._platform.logs import Log
 
 _log = Log("coord.raft")
 

@@ -31,8 +31,8 @@ from coord._consensus.raft.core import Core
 from coord._consensus.raft.messages import SnapshotMeta, StoreSnapshot
 from coord._consensus.storage.base import SnapshotSink, Storage
 from coord._consensus.storage.volatile import VolatileStorage
+from coord._logs.logs import Log
 from coord._platform.gil import yield_gil
-from coord._platform.logs import Log
 from coord._process import stop_limits
 from coord.errors import StorageError
 from coord.options import Options

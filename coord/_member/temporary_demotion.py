@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from coord._consensus.raft.membership import DEMOTE, PROMOTE, MemberChange, Membership
 from coord._consensus.raft.membership_changes import objection
+from coord._logs.logs import Log
 from coord._member.membership_requests import MembershipRequest, MembershipRequests
 from coord._member.state import ReplicaState
-from coord._platform.logs import Log
 from coord.errors import CoordError, OutcomeUnknown
 
 _log = Log("coord.raft")

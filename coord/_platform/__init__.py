@@ -1,1 +1,1 @@
-"""Operating system and interpreter utilities: clocks, logging, threads, forks and subprocesses."""
+"""The operating system and the interpreter: clocks, files, threads, forks and subprocesses."""

@@ -10,8 +10,8 @@ import os
 import stat
 import sys
 
+from coord._logs.logs import Log
 from coord._platform.interrupts import reraise_interrupt
-from coord._platform.logs import Log
 
 _log = Log("coord.host")
 

@@ -16,10 +16,10 @@ import sys
 from collections.abc import Callable, Container, Iterable, Iterator
 from typing import NamedTuple
 
+from coord._logs.logs import Log
 from coord._platform import files, process_locks
 from coord._platform.clock import clock
 from coord._platform.interrupts import ignoring, reraise_interrupt
-from coord._platform.logs import Log
 from coord._platform.ownership import keep_owner
 from coord._platform.process_locks import ProcessLock
 

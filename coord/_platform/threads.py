@@ -18,10 +18,10 @@ from contextvars import Context
 from functools import partial
 from typing import Any, Protocol, TypeVar
 
+from coord._logs.logs import Log
 from coord._platform.clock import clock
 from coord._platform.gil import lower_switch_interval, restore_switch_interval
 from coord._platform.interrupts import reraise_interrupt
-from coord._platform.logs import Log
 from coord._platform.statements import InterruptSafeCondition
 from coord.errors import CoordError, ForkedError, Unavailable, kind_of, with_kind
 

@@ -6,8 +6,8 @@ import _thread
 import time
 from collections.abc import Callable
 
+from coord._logs.logs import blocking_logger
 from coord._platform import forks, green_threads
-from coord._platform.logs import blocking_logger
 from coord._process import gunicorn, uwsgi
 
 #: Seconds between two checks of whether a call is still postponed.

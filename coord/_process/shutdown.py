@@ -27,10 +27,10 @@ from contextlib import AbstractContextManager, ExitStack
 from functools import wraps
 from typing import ParamSpec, Protocol, TypeVar
 
+from coord._logs.logs import Log
 from coord._platform import green_threads
 from coord._platform.clock import clock
 from coord._platform.forks import WeakOrderedSet
-from coord._platform.logs import Log
 from coord._platform.modules import imported
 from coord._platform.signals import TERMINATION, die_of
 from coord._process import exit_threads, frameworks, stop_limits, uwsgi

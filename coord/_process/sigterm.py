@@ -14,7 +14,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import cache
 
-from coord._platform import forks, logs
+from coord._logs import logs
+from coord._platform import forks
 from coord._platform.signals import TERMINATION, die_of, set_blocked
 from coord._process import server, shutdown, stop_limits
 

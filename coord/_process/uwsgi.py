@@ -11,12 +11,12 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from typing import Any
 
+from coord._logs.logs import Log
+from coord._logs.warn_once import WarnOnce
 from coord._platform.clock import clock
 from coord._platform.green_threads import is_gevent_patched
-from coord._platform.logs import Log
 from coord._platform.posix import signal
 from coord._platform.signals import die_of
-from coord._platform.warn_once import WarnOnce
 from coord._process import stop_limits
 from coord.errors import ConfigurationError
 

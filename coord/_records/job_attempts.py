@@ -6,12 +6,12 @@ from collections.abc import Iterable, Iterator
 from operator import itemgetter
 from typing import NamedTuple
 
-from coord._platform.passwords import without_passwords
-from coord._platform.strings import shortened, shortened_lines
-from coord._platform.tracebacks import without_library_frames
+from coord._logs.tracebacks import without_library_frames
 from coord._records.job_record import FAILED, RUNNING, RunRecord
 from coord._records.job_state import StoredRun
 from coord._records.job_summary import INTERRUPTED, summarize
+from coord._text.passwords import without_passwords
+from coord._text.strings import shortened, shortened_lines
 
 #: A record keeps this many characters of each error and traceback.
 ERROR_LENGTH_MAX = 200

@@ -12,10 +12,10 @@ from operator import attrgetter
 from typing import NamedTuple
 
 from coord._consensus.machine.job_selection import RECENT_MAX
-from coord._platform.strings import first_line
 from coord._records.job_record import DONE, RUNNING
 from coord._records.job_state import StoredRun
 from coord._records.job_summary import JobSummary, KeyCounts
+from coord._text.strings import first_line
 
 _WINDOW_SECONDS = 3600.0
 #: A job is failing if this many keys have failed, and they are either its latest keys or this share of the window.

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from coord._platform.passwords import without_passwords
-from coord._platform.strings import shortened
+from coord._text.passwords import without_passwords
+from coord._text.strings import shortened
 
 # Any writer can put values in a record, so numbers and strings are bounded.
 _NUMBER_MAX = 10**12

@@ -21,7 +21,7 @@ from cronsim import CronSim, CronSimError
 
 from coord._platform import forks
 from coord._platform.interrupts import reraise_interrupt
-from coord._platform.strings import plain
+from coord._text.strings import plain
 from coord.errors import ConfigurationError
 
 #: The prefix of the config keys that describe schedules. The job's name, a slash and a hash of the timetable follow.

@@ -9,7 +9,6 @@ from coord._client.view import ConfigReader
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.commands import LOCK_DELAY_MAX
 from coord._consensus.machine.records import KeyRecord
-from coord._platform.strings import first_line
 from coord._records.cancelled_run import CANCELLED_RUNS, CancelledRun, decode_cancelled_run
 from coord._records.names import planner_election
 from coord._records.work import Work
@@ -21,6 +20,7 @@ from coord._records.work_failure import (
 )
 from coord._reporting.facts import Facts
 from coord._reporting.rows import FailureRow, LockRow, RetryRow, Rows
+from coord._text.strings import first_line
 from coord.errors import AuthenticationError
 
 

@@ -7,7 +7,6 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from coord._consensus.wire.owner_names import shown
-from coord._platform.strings import first_line
 from coord._records.job_attempts import Attempt
 from coord._records.job_pause import Pause
 from coord._records.job_record import DONE, FAILED, RUNNING
@@ -23,6 +22,7 @@ from coord._records.set_summary import (
     SetSummary,
 )
 from coord._records.timetable import SERVING, wait_limit
+from coord._text.strings import first_line
 
 #: A schedule is shown as overdue only after this many seconds, because every run starts slightly after its due time.
 LATE_SECONDS = 5

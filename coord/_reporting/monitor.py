@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from coord._client.loop import Loop
-from coord._platform.logs import Log
+from coord._logs.logs import Log
 from coord._records.job_pause import last_pauses
 from coord._reporting.episodes import Episodes
 from coord._reporting.facts import BackendName, Facts

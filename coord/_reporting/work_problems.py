@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from coord._platform.strings import first_line
 from coord._records.cancelled_run import CancelledRun
 from coord._records.command_holder import owner_text
 from coord._records.job_record import RUNNING
@@ -19,6 +18,7 @@ from coord._reporting.job_outlook import abandoned_run
 from coord._reporting.job_status import LATE_SECONDS, JobStatus, last_error, state_of
 from coord._reporting.problem_kinds import NOTICE, PROCESS, Problem, Subject, SubjectKind
 from coord._reporting.rows import FailureRow, LockRow, Rows, ShardSetRow, TimeoutsRow, VacancyRow
+from coord._text.strings import first_line
 
 #: Waiting for a lock becomes a problem after this many seconds.
 LONG_WAIT_SECONDS = 60.0

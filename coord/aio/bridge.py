@@ -23,7 +23,7 @@ from coord._features.coordinator import Coordinator
 from coord._features.hung_callbacks import ASYNC_CALLBACKS
 from coord._features.running.enclosing import for_caller
 from coord._features.usage.arguments import timeout_seconds
-from coord._platform.callbacks import check_callable
+from coord._features.usage.callbacks import check_callable
 from coord._platform.clock import clock
 from coord._platform.event_loops import TaskWaiter, outcome_of
 from coord._platform.forks import WeakOrderedSet

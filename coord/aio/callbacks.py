@@ -21,7 +21,8 @@ from typing import Any
 
 from coord._features.jobs.stacks import EVENT_LOOPS
 from coord._features.locks.left_calls import LeftCalls
-from coord._platform.callbacks import check_callable, check_ignored, discard, is_async
+from coord._features.usage.callbacks import check_callable, check_ignored, discard, is_async
+from coord._logs.logs import Log
 from coord._platform.event_loops import (
     OverrunTimer,
     cancel_task,
@@ -30,7 +31,6 @@ from coord._platform.event_loops import (
     this_task,
     when_set,
 )
-from coord._platform.logs import Log
 from coord._platform.threads import RunningCallback, waiting_for_task
 from coord.aio.executors import tracking
 from coord.errors import ClosedError

@@ -5,8 +5,7 @@ from __future__ import annotations
 from datetime import timedelta
 from functools import partial
 
-import coord.health
-from coord._features import cluster
+from coord._features import cluster, health
 from coord._features.calls.status import LeaderChange, Member
 from coord._platform.event_loops import outcome_of
 from coord.aio.bridge import Bridge, spawn
@@ -76,7 +75,7 @@ class Health:
     The checks do not use the coordinator's thread pool, because other calls may fill it while the group is down.
     """
 
-    def __init__(self, sync: coord.health.Health) -> None:
+    def __init__(self, sync: health.Health) -> None:
         """Wrap the synchronous health checks. Applications should call `Coordinator.health` instead."""
         self.sync = sync
 

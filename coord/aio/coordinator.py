@@ -22,8 +22,8 @@ from coord._features.locks import closing
 from coord._features.signatures import AsyncDecorator, AsyncLeaderDecorator
 from coord._features.transactions import three_phase
 from coord._features.usage import guesses
+from coord._features.usage.callbacks import is_async, name_of
 from coord._features.work import Wrapper
-from coord._platform.callbacks import is_async, name_of
 from coord._platform.clock import clock
 from coord._platform.event_loops import Cancellations, outcome_of, this_task
 from coord.aio import election as elections

@@ -8,17 +8,17 @@ from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
 from typing import Literal
 
-import coord.environment
-import coord.node
 from coord._consensus.security.keys import Keys
-from coord._platform.callbacks import check_callable
+from coord._entry_points import environment
+from coord._entry_points.client import Client
+from coord._entry_points.node import OMITTED, Omitted
+from coord._entry_points.node import Node as SyncNode
+from coord._entry_points.opening import Opened
+from coord._features.usage.callbacks import check_callable
 from coord.aio.bridge import bridge_of
 from coord.aio.callbacks import block_on
 from coord.aio.coordinator import Coordinator
-from coord.client import Client
 from coord.metrics.default_registry import GLOBAL_REGISTRY, Registry, Unset
-from coord.node import OMITTED, Omitted
-from coord.opening import Opened
 from coord.options import Options
 from coord.peer_list import DnsName
 
@@ -51,7 +51,7 @@ def Node(
 
     `healthcheck` may be a coroutine function.
     """
-    node = coord.node.Node(
+    node = SyncNode(
         name,
         bind=bind,
         advertise=advertise,
@@ -206,7 +206,7 @@ def from_env(
     The first awaited call connects. `async with`, `start()` or a plugin also makes the process run background work.
     `healthcheck` may be a coroutine function.
     """
-    client = coord.environment.from_env(
+    client = environment.from_env(
         data_dir=data_dir,
         endpoints=endpoints,
         group=group,

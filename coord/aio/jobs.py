@@ -33,10 +33,10 @@ from coord._features.locks.hold_state import state_of
 from coord._features.locks.left_calls import LeftCalls
 from coord._features.running.enclosing import is_inside_work, working_under
 from coord._features.signatures import JobParameters, JobResult, P, T
-from coord._platform.callbacks import check_callable, check_result, is_async
+from coord._features.usage.callbacks import check_callable, check_result, is_async
+from coord._logs.logs import Log
+from coord._logs.warn_once import WarnOnce
 from coord._platform.event_loops import Cancellations, Interruption, outcome_of, this_task
-from coord._platform.logs import Log
-from coord._platform.warn_once import WarnOnce
 from coord.aio.bridge import Bridge, spawn
 from coord.aio.executors import tracking
 from coord.aio.lock import acquire

@@ -17,8 +17,8 @@ from coord._features.elections.leadership import Leadership
 from coord._features.jobs.stacks import stack_of
 from coord._features.locks.hold import Hold
 from coord._features.locks.hold_state import request_of, state_of
+from coord._logs.logs import Log
 from coord._platform.event_loops import OverrunTimer, cancel_again
-from coord._platform.logs import Log
 
 _log = Log("coord.locks")
 

@@ -9,7 +9,7 @@ from inspect import isawaitable
 from typing import Any
 
 from coord._features.transactions.retry import TransactionRetries
-from coord._platform.callbacks import check_callable, check_result
+from coord._features.usage.callbacks import check_callable, check_result
 from coord.aio.transactions import DistributedTransaction
 
 

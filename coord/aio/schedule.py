@@ -23,7 +23,7 @@ from coord._features.jobs.records import JobRun, check_flag
 from coord._features.jobs.schedule import INJECTED, declare
 from coord._features.locks.hold_state import state_of
 from coord._features.locks.left_calls import LeftCalls
-from coord._platform.callbacks import check_result
+from coord._features.usage.callbacks import check_result
 from coord._platform.event_loops import schedule_on_loop
 from coord._platform.interrupts import interrupt_in
 from coord.aio.bridge import Bridge

@@ -10,8 +10,8 @@ from functools import partial
 from typing import Any, Generic, TypeVar
 
 from coord._features.config.retrying import C, Retry, check_known_outage, starts_retries
+from coord._logs.logs import Log
 from coord._platform.event_loops import outcome_of, running_event_loop, schedule_on_loop
-from coord._platform.logs import Log
 from coord._platform.threads import copy_error
 from coord.aio.bridge import Bridge
 from coord.errors import CoordError

@@ -20,8 +20,8 @@ from coord._features.transactions.participants.adapt import Mode, adapt
 from coord._features.transactions.participants.base import Participant
 from coord._features.transactions.records import TransactionStatus
 from coord._features.usage import guesses
-from coord._platform.callbacks import check_callable
-from coord._platform.logs import Log
+from coord._features.usage.callbacks import check_callable
+from coord._logs.logs import Log
 from coord.aio.bridge import Bridge
 from coord.aio.changes import ConfigChanges
 from coord.aio.resources import RecoveryConnections, check_out, wait_on

@@ -7,7 +7,7 @@ import re
 from collections.abc import Callable
 from typing import Any
 
-from coord._platform import setting_warnings
+from coord._settings import setting_warnings
 from coord._version import __version__
 from coord.cli.output import EXIT_CODES
 from coord.cli.parser import Parser
@@ -50,7 +50,7 @@ def build_parser(command: str = "") -> Parser:
     parser.set_defaults(parser=parser)  # for `coord completion`
     subparsers = parser.add_subparsers(title="commands", metavar="COMMAND", required=True, parser_class=Parser)
     if command in _RUN_A_MEMBER:
-        import coord.public  # noqa: F401
+        import coord._public  # noqa: F401
     needs_all = command not in COMMANDS or command == "completion"
     for add_parser in dict.fromkeys(map(_load, COMMANDS if needs_all else [command])):
         add_parser(subparsers)

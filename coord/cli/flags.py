@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from coord._platform.time_text import parse_duration
+from coord._text.time_text import parse_duration
 
 #: The settings needed to reach a remote group, in addition to its addresses.
 REMOTE = {

@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING, Any, TextIO
 
 from coord._backends.control.errors import OK
 from coord._features.config.json_values import to_json
-from coord._platform.strings import printable as printable
-from coord._platform.strings import printable_lines
 from coord._platform.terminals import DUMB, terminal_type
+from coord._text.strings import printable as printable
+from coord._text.strings import printable_lines
 
 if TYPE_CHECKING:
     import argparse  # this module is imported before `main` can handle Ctrl-C

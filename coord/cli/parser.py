@@ -8,8 +8,8 @@ from collections.abc import Callable, Sequence
 from typing import Any, NoReturn
 
 from coord._backends.stores import POSTGRES_SCHEME
-from coord._platform.paths import expand_path
-from coord._platform.strings import printable
+from coord._settings.paths import expand_path
+from coord._text.strings import printable
 
 #: Arguments with these metavars are paths.
 _PATHS = ("FILE", "DIR")

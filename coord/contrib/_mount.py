@@ -17,11 +17,11 @@ from coord._features.calls.caller import caller_of
 from coord._features.coordinator import Coordinator, backend_of
 from coord._features.dashboard.actions import UnknownJob, parse_action, perform
 from coord._features.dashboard.editor import apply_edit, check_editor_prefix, list_settings, parse_edit
-from coord._platform.logs import blocking_logger
-from coord._platform.strings import shortened
+from coord._features.health import Health
+from coord._logs.logs import blocking_logger
+from coord._text.strings import shortened
 from coord.contrib._plugin import Handle
 from coord.errors import ClosedError, ConfigurationError, Conflict, CoordError, OutcomeUnknown, Unavailable
-from coord.health import Health
 from coord.metrics.pages import Response, answer_page, json_response, message
 
 # `Log` would suppress a repeated action.

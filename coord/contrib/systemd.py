@@ -1,6 +1,6 @@
 """Reports readiness and liveness to systemd, for services with `Type=notify`.
 
-coord sends `READY=1` once, and `STATUS=` on each change, and retries both every second if sending fails. `coord.health`
+coord sends `READY=1` once, and `STATUS=` on each change, and retries both every second if sending fails. `Health.ready`
 defines readiness. The coordinator's background thread sends `WATCHDOG=1` at least twice per `WatchdogSec`. If that
 thread hangs or ends, the watchdog expires and systemd restarts the service, so stop the coordinator last.
 """
@@ -14,13 +14,13 @@ import coord.aio
 from coord._client.loop import Loop
 from coord._features.calls.caller import caller_of
 from coord._features.coordinator import Coordinator
-from coord._platform.logs import Log
+from coord._features.health import ClientHealth, MemberHealth
+from coord._logs.logs import Log
 from coord._platform.platforms import require_posix
 from coord._platform.posix import socket
 from coord._platform.sigpipe import NO_SIGNAL
 from coord._platform.threads import Dispatcher
 from coord.errors import ConfigurationError
-from coord.health import ClientHealth, MemberHealth
 
 _log = Log("coord.host")
 

@@ -31,11 +31,11 @@ from tooz.coordination import CoordinationDriverCachedRunWatchers, CoordinationD
 
 from coord._consensus.security.keys import Keys
 from coord._durations import in_seconds
+from coord._entry_points.client import Client, connect
 from coord._features.config.config_map import ABSENT, ConfigMap
 from coord._features.locks.hold import Hold
 from coord._features.locks.hold_state import state_of
 from coord._features.locks.lock import Lock
-from coord.client import Client, connect
 from coord.errors import (
     AuthenticationError,
     ClosedError,

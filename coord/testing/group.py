@@ -16,13 +16,13 @@ from coord._consensus.raft.batch import encode_entry
 from coord._consensus.raft.core import Core
 from coord._consensus.raft.roles import LEADER
 from coord._durations import in_seconds
+from coord._entry_points.node import Node
 from coord._features.calls.caller import caller_of
 from coord._features.pickles import publish
+from coord._features.usage.callbacks import check_ignored, check_result, check_sync
 from coord._member.replica import Replica, member_of
-from coord._platform.callbacks import check_ignored, check_result, check_sync
 from coord._platform.mutexes import new_rlock
 from coord.errors import CoordError
-from coord.node import Node
 from coord.options import Options, options_or_default
 from coord.testing.realtime import QUICK, RealTimeRuntime
 from coord.testing.virtual import VirtualTimeRuntime

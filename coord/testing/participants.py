@@ -21,7 +21,7 @@ from coord._features.transactions.participants.adapt import Mode, adapt, is_asyn
 from coord._features.transactions.participants.base import MARKABLE, Participant
 from coord._features.transactions.participants.driver import Await
 from coord._features.transactions.recovery import Branch
-from coord._platform.callbacks import check_callable, check_result
+from coord._features.usage.callbacks import check_callable, check_result
 from coord.aio.resources import wait_on
 from coord.errors import TransactionAborted, TransactionInDoubt
 from coord.options import Options

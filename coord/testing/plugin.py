@@ -15,7 +15,7 @@ import pytest
 from coord._process import frameworks
 
 if TYPE_CHECKING:
-    from coord.node import Node
+    from coord._entry_points.node import Node
     from coord.testing.group import Group
 
 _MARKER = (

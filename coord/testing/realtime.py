@@ -12,6 +12,7 @@ from coord._backends.member import MemberBackend
 from coord._backends.member_config import MemberConfig
 from coord._client.loop import Loop
 from coord._consensus.storage.directory import DataDirectory, open_directory
+from coord._entry_points.node import Node
 from coord._features.calls.caller import caller_of
 from coord._features.coordinator import set_backend
 from coord._member.replica import Replica
@@ -20,7 +21,6 @@ from coord._platform.mutexes import new_lock
 from coord._platform.statements import InterruptSafeCondition
 from coord._process.coordinators.serving import KitMode
 from coord.errors import ClosedError, CoordError
-from coord.node import Node
 from coord.options import Options
 from coord.testing.memory_disk import MemoryDisk
 from coord.transports.base import Arrival, PeerEvent

@@ -50,7 +50,7 @@ class ForkedProcess:
         text: bool = False,
         env: Mapping[str, str] | None = None,
         cwd: str | Path | None = None,
-        preload: str = "coord.opening",
+        preload: str = "coord._entry_points.opening",
     ) -> None:
         environment = dict(env or {**os.environ, "PYTHONPATH": search_path()})
         early = frozenset(pair for pair in environment.items() if pair[0].startswith(_READ_AT_STARTUP))

@@ -16,7 +16,7 @@ from coord._backends.control.listener import Listener, address_in
 from coord._backends.control.server import ControlServer
 from coord._client.loop import Loop
 from coord._features.coordinator import Coordinator
-from coord._platform.logs import Log
+from coord._logs.logs import Log
 from coord._platform.mutexes import new_rlock
 from coord._platform.threads import ReentrantEvent
 from coord.errors import ConfigurationError

@@ -10,7 +10,7 @@ from urllib.parse import unquote
 
 from coord._backends.etcd.credentials import Reloading, password_from, tls_from
 from coord._platform.interrupts import reraise_interrupt
-from coord._platform.paths import expand_path
+from coord._settings.paths import expand_path
 from coord.errors import ConfigurationError
 
 _PORT = 2379

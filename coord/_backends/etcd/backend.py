@@ -19,8 +19,8 @@ from coord._backends.store_backend import Role, StoreBackend
 from coord._client.loop import Loop
 from coord._client.view import GroupView
 from coord._features.calls.status import Status
+from coord._features.health import PROBE_SECONDS, Health
 from coord.errors import Unavailable, Unsupported
-from coord.health import PROBE_SECONDS, Health
 from coord.metrics.families import Sample
 
 

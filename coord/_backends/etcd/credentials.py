@@ -7,9 +7,9 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Generic, TypeVar
 
+from coord._logs.logs import Log
 from coord._platform.interrupts import reraise_interrupt
-from coord._platform.logs import Log
-from coord._platform.strings import decode
+from coord._text.strings import decode
 
 _log = Log("coord.net")
 

@@ -22,8 +22,8 @@ from coord._consensus.machine import commands, replies
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.wire.frame import Identity
 from coord._consensus.wire.owner_names import shown
+from coord._logs.logs import Log
 from coord._member.snapshots import Background
-from coord._platform.logs import Log
 from coord._records.names import ELECTION
 from coord.errors import OutcomeUnknown
 

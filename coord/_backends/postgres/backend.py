@@ -22,10 +22,10 @@ from coord._backends.stores import listed_groups
 from coord._client.loop import Loop
 from coord._client.outage import Outage
 from coord._features.calls.status import Status
-from coord._platform.logs import Log
+from coord._features.health import Health
+from coord._logs.logs import Log
 from coord._reporting.monitor import ProblemMonitor
 from coord.errors import Unsupported
-from coord.health import Health
 
 _log = Log("coord.host")
 

@@ -17,7 +17,7 @@ from coord._backends.postgres.installation import SchemaIncomplete, SchemaMissin
 from coord._backends.postgres.link import Fetch, Fetched, Page, Read, is_wrong_password
 from coord._backends.postgres.login import Login, describe, log_in
 from coord._client.wakeups import Wakeups
-from coord._platform.logs import Log
+from coord._logs.logs import Log
 from coord._platform.polling import READABLE, WRITABLE
 from coord._platform.sockets import close_duplicate, duplicate
 from coord.errors import CoordError, Unavailable

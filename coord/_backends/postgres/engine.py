@@ -31,9 +31,9 @@ from coord._consensus.machine import commands
 from coord._consensus.raft.batch import encode_entry
 from coord._consensus.wire.frame import Identity, fingerprint
 from coord._consensus.wire.owner_names import shown
+from coord._logs.logs import Log
 from coord._member.leader_tasks import limits_of
 from coord._member.snapshots import Background
-from coord._platform.logs import Log
 from coord._reporting.indexed_state import IndexedCopy
 from coord.errors import CoordError, IdentityError, Unavailable
 from coord.options import Options

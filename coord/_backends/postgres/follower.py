@@ -14,9 +14,9 @@ from coord._backends.postgres.snapshots import Download
 from coord._backends.postgres.state import LogState
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.wire.version import NEWEST
+from coord._logs.logs import Log
 from coord._member.epoch import gate_command, start_command
 from coord._member.snapshots import Background
-from coord._platform.logs import Log
 from coord.errors import ConfigurationError, CoordError
 from coord.options import Options
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from coord._consensus.machine import commands
 from coord._consensus.machine.state_machine import Machine
 from coord._consensus.wire.owner_names import shown
+from coord._logs.logs import Log
 from coord._member.divergence import difference
-from coord._platform.logs import Log
 from coord.errors import StorageError
 
 _log = Log("coord.net")

@@ -14,6 +14,7 @@ from coord._client.loop import Loop
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.wire.owner_names import shown
 from coord._features.calls.caller import Caller
+from coord._features.health import PROBE_SECONDS, Health
 from coord._features.jobs.config_source import ConfigSource
 from coord._features.jobs.history_cache import HistoryCache
 from coord._features.jobs.records import timestamp
@@ -24,7 +25,6 @@ from coord._reporting.job_index import job_holders
 from coord._reporting.problem_fields import problem_fields, status_fields
 from coord._reporting.state_report import state_report, work_facts
 from coord.errors import Unavailable
-from coord.health import PROBE_SECONDS, Health
 from coord.metrics.by_name import MetricsReading
 from coord.metrics.families import Sample, client_sample
 

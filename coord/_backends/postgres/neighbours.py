@@ -12,7 +12,7 @@ from collections.abc import Callable
 from coord._consensus.machine import commands
 from coord._consensus.machine.state_machine import Machine
 from coord._consensus.wire.owner_names import shown
-from coord._platform.logs import Log
+from coord._logs.logs import Log
 from coord._platform.processes import (
     POLL_SECONDS_MAX,
     POLL_SECONDS_MIN,

@@ -38,7 +38,7 @@ from coord._consensus.wire.client_messages import (
 )
 from coord._consensus.wire.frame import BadFrame, Identity, read_header, version_of
 from coord._consensus.wire.version import OLDEST
-from coord._platform.logs import Log
+from coord._logs.logs import Log
 from coord._platform.processes import ProcessIdentity
 from coord._platform.threads import AtomicMax
 from coord.options import Options

@@ -27,7 +27,7 @@ from coord._platform.descriptors import Descriptors
 from coord._platform.files import read_bytes
 from coord._platform.interrupts import ignoring, reraise_interrupt
 from coord._platform.ownership import LOCK as LOCK
-from coord._platform.paths import without_trailing_slash
+from coord._settings.paths import without_trailing_slash
 from coord.errors import ConfigurationError, IdentityError, StorageError
 
 IDENTITY = "identity"

@@ -19,7 +19,7 @@ from coord._platform.descriptors import Descriptors
 from coord._platform.interrupts import ignoring, reraise_interrupt
 from coord._platform.mutexes import new_lock
 from coord._platform.ownership import keep_owner
-from coord._platform.paths import list_directory
+from coord._settings.paths import list_directory
 
 #: The most buffers one pwritev takes (IOV_MAX on Linux).
 _BUFFERS_MAX = 1024

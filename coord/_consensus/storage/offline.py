@@ -28,7 +28,7 @@ from coord._consensus.storage.disk import SEGMENT_BYTES, DiskStorage
 from coord._consensus.storage.files import Files, OsFiles
 from coord._consensus.storage.recovery import is_segment_name
 from coord._consensus.storage.snapshots import is_snapshot_name
-from coord._platform.paths import without_trailing_slash
+from coord._settings.paths import without_trailing_slash
 from coord.errors import ConfigurationError, CoordError, StorageError
 
 #: Marks a directory that is being created. No member starts there, because the identity is written last.

@@ -29,12 +29,12 @@ from coord._consensus.machine.history import InitialEvents
 from coord._consensus.machine.records import PUT, KeyChange, KeyRecord
 from coord._features.calls.caller import Caller
 from coord._features.running import lost_terms
+from coord._logs.logs import Log
+from coord._logs.warn_once import WarnOnce
 from coord._member import queries
 from coord._member.local_copy import FIRST_COPY_SECONDS, LocalCopy
 from coord._platform.gil import yield_gil
-from coord._platform.logs import Log
 from coord._platform.threads import is_awaited
-from coord._platform.warn_once import WarnOnce
 from coord._reporting.sessions import session_rows
 from coord.errors import Compacted, CoordError, Unavailable
 

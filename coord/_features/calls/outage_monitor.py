@@ -11,7 +11,7 @@ from coord._client.outage import kind_of
 from coord._client.view import GroupView
 from coord._consensus.machine.records import KeyRecord
 from coord._consensus.machine.sessions import ending_key
-from coord._platform.logs import Log
+from coord._logs.logs import Log
 
 _log = Log("coord.session")
 

@@ -9,7 +9,7 @@ from coord._consensus.machine import commands, replies
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.recalls import RECALL_NANOSECONDS
 from coord._features.calls.caller import Caller
-from coord._platform.logs import Log
+from coord._logs.logs import Log
 from coord.errors import OutcomeUnknown, QueueFull, QuotaExceeded, Unavailable
 
 _log = Log("coord.locks")

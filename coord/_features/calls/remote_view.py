@@ -67,11 +67,11 @@ from coord._features.calls.diagnosis import Diagnosis
 from coord._features.calls.inline_caller import inline_call, inline_write
 from coord._features.calls.local_reads import LocalReads
 from coord._features.running import lost_terms
+from coord._logs.logs import Log
 from coord._member.membership_requests import FORCE, LEARNER
-from coord._platform.logs import Log
-from coord._platform.strings import plain
 from coord._platform.threads import copy_error
 from coord._reporting.group_facts import GroupFacts
+from coord._text.strings import plain
 from coord.errors import (
     AuthenticationError,
     CoordError,

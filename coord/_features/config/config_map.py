@@ -41,10 +41,10 @@ from coord._features.locks.lock import Lock, abandon, gate_notice, optional
 from coord._features.running.enclosing import call_for
 from coord._features.signatures import T, Updated
 from coord._features.usage import guesses, misuse
-from coord._platform.callbacks import check_sync
-from coord._platform.logs import blocking_logger
-from coord._platform.strings import plain
+from coord._features.usage.callbacks import check_sync
+from coord._logs.logs import blocking_logger
 from coord._records.names import update_lock
+from coord._text.strings import plain
 from coord.errors import (
     Conflict,
     CoordError,

@@ -11,7 +11,7 @@ from coord._consensus.machine.config_store import ChangeCursor, ConfigStore
 from coord._consensus.machine.records import KeyRecord
 from coord._consensus.machine.values import decode_value
 from coord._features.calls.caller import Caller
-from coord._platform.logs import Log
+from coord._logs.logs import Log
 from coord.errors import AuthenticationError, CoordError, UnstorableValue
 
 _log = Log("coord.jobs")

@@ -10,8 +10,8 @@ from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
 from coord._client.loop import Loop
 from coord._features.calls.caller import Caller, CallerVar
+from coord._logs.logs import Log
 from coord._platform import forks
-from coord._platform.logs import Log
 from coord._platform.threads import Dispatcher, copy_error
 from coord._process import delayed
 from coord.errors import ClosedError, CoordError, ErrorKind, PermanentError, RetryableError, kind_of

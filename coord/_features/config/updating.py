@@ -6,7 +6,7 @@ from collections.abc import Callable
 from copy import copy
 from typing import Any, TypeVar
 
-from coord._platform.callbacks import check_result
+from coord._features.usage.callbacks import check_result
 from coord._platform.interrupts import ignoring
 
 T = TypeVar("T")

@@ -29,11 +29,11 @@ from coord._features.config.own_keys import omitted_under
 from coord._features.config.retrying import Retry, check_known_outage, starts_retries
 from coord._features.locks.leader_watches import Iteration
 from coord._features.usage import misuse
+from coord._features.usage.callbacks import check_ignored, check_sync
+from coord._logs.logs import blocking_logger
 from coord._platform import forks
-from coord._platform.callbacks import check_ignored, check_sync
-from coord._platform.logs import blocking_logger
-from coord._platform.strings import plain
 from coord._platform.threads import Dispatcher, RunningCallback, Task, Waitable, attempt
+from coord._text.strings import plain
 from coord.errors import ClosedError, CoordError, ForkedError, PermanentError, Unavailable
 
 #: Events that one watch's callback gets before the callbacks of other watches run.

@@ -16,8 +16,8 @@ from coord._features.jobs.config_source import ConfigSource
 from coord._features.jobs.history_cache import HistoryCache
 from coord._features.jobs.records import timestamp
 from coord._features.jobs.store import CoordinatorStore
+from coord._logs.logs import Log
 from coord._platform.clock import clock
-from coord._platform.logs import Log
 from coord._platform.mutexes import new_lock
 from coord._platform.threads import ReentrantEvent, start_thread, wait_in_slices
 from coord._records.cancelled_run import CancelledRun

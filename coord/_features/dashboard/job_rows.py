@@ -6,13 +6,13 @@ from typing import Any
 
 from coord._features.jobs.records import PAUSED, RUNNING
 from coord._features.jobs.successes import due_of
-from coord._platform.strings import first_line
 from coord._records.job_attempts import Attempt
 from coord._records.names import item_of
 from coord._records.set_summary import COUNTED, SetSummary
 from coord._records.timetable import period_key
 from coord._reporting.job_outlook import abandoned_run, is_given_up, is_single_run, next_due, retry_time
 from coord._reporting.job_status import JobStatus, last_error, state_of
+from coord._text.strings import first_line
 
 #: The states of a job, worst first.
 STATES = "failing", "unserved", "overdue", PAUSED, RUNNING, "waiting", "scheduled", "idle"

@@ -34,8 +34,8 @@ from coord._features.elections.stuck import StuckWork
 from coord._features.elections.term import Cause, Event, State, Term, wait_until
 from coord._features.locks.hold_state import request_of, state_of
 from coord._features.running.seen import next_moment
+from coord._logs.logs import Log
 from coord._platform.green_threads import is_gevent_patched
-from coord._platform.logs import Log
 from coord._platform.scopes import Scope
 from coord._platform.statements import InterruptSafeCondition
 from coord._platform.threads import BRIEF_WAIT_SECONDS, copy_error

@@ -35,11 +35,11 @@ from coord._features.usage import decorator_order
 from coord._features.usage import election_mistakes as mistakes
 from coord._features.usage.reserved_names import warn_if_reserved
 from coord._features.work import AsyncHook
+from coord._logs.logs import Log
+from coord._logs.warn_once import WarnOnce
 from coord._platform import forks
-from coord._platform.logs import Log
 from coord._platform.statements import contextmanager_with_backstop
 from coord._platform.threads import BRIEF_WAIT_SECONDS
-from coord._platform.warn_once import WarnOnce
 from coord._records.leader_function import function_value
 from coord._records.names import election_lock
 from coord._records.work import Work

@@ -33,9 +33,9 @@ from coord._features.locks.lock import check_delay, gate_notice
 from coord._features.running.enclosing import current_run, mark_block, working_under
 from coord._features.running.recording import record_leader_check, record_loss, record_loss_hook
 from coord._features.usage.arguments import FOREVER, check_name, check_number, check_ttl, timeout_seconds
+from coord._features.usage.callbacks import check_result, check_sync
 from coord._features.work_failures import record_raised
-from coord._platform.callbacks import check_result, check_sync
-from coord._platform.logs import Log
+from coord._logs.logs import Log
 from coord._platform.scopes import Scope
 from coord._platform.statements import contextmanager_with_backstop
 from coord._records.names import ELECTION_NAME_BYTES_MAX, election_lock

@@ -17,10 +17,10 @@ from coord._features.elections.term import Cause, State, Term
 from coord._features.locks.hold_state import state_of
 from coord._features.locks.leader_watches import warn_if_early
 from coord._features.running.enclosing import working_under
+from coord._features.usage.callbacks import is_async
 from coord._features.work import AsyncHook, NotStarted, WorkCall
 from coord._features.work_failures import record_failure
-from coord._platform.callbacks import is_async
-from coord._platform.logs import Log
+from coord._logs.logs import Log
 from coord._platform.threads import Dispatcher
 from coord._records.names import election_lock
 from coord._records.work import Work

@@ -27,8 +27,8 @@ from coord._features.locks.hold import Hold
 from coord._features.locks.hold_state import HoldState
 from coord._features.locks.leader_watches import Iteration
 from coord._features.running.recording import record_invalid
-from coord._platform.callbacks import check_ignored, check_sync
-from coord._platform.logs import Log
+from coord._features.usage.callbacks import check_ignored, check_sync
+from coord._logs.logs import Log
 from coord._platform.threads import Bell, copy_error
 from coord.errors import (
     ClosedError,

@@ -10,7 +10,7 @@ from coord._features.calls.caller import Caller
 from coord._features.elections.campaign import Campaign
 from coord._features.elections.leadership import calls_of
 from coord._features.elections.term import State, Term
-from coord._platform.logs import Log
+from coord._logs.logs import Log
 
 _log = Log("coord.locks")
 

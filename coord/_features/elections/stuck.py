@@ -18,9 +18,9 @@ from coord._features.jobs.stacks import stack_of
 from coord._features.locks.hold_state import state_of
 from coord._features.locks.left_calls import exempt_this_thread
 from coord._features.locks.lock import default_delay
+from coord._features.usage.callbacks import check_ignored, check_sync
 from coord._features.work_failures import STUCK_REPEAT_SECONDS, record_stuck
-from coord._platform import logs
-from coord._platform.callbacks import check_ignored, check_sync
+from coord._logs import logs
 from coord._platform.threads import coroutine_awaited_by
 from coord._records.work import Work
 from coord.errors import ConfigurationError

@@ -15,7 +15,7 @@ from coord._features.fencing.sqlite import TIMEOUT, SqliteConnectionStore, Sqlit
 from coord._features.fencing.store import TokenStore, reject_stale
 from coord._features.running.recording import record_loss
 from coord._platform import forks
-from coord._platform.strings import plain
+from coord._text.strings import plain
 from coord.errors import ConfigurationError
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ from contextlib import AbstractContextManager, closing
 from typing import Any
 
 from coord._platform.interrupts import reraise_interrupt
-from coord._platform.strings import plain
+from coord._text.strings import plain
 from coord.errors import ConfigurationError
 
 _TABLE = re.compile(r"[A-Za-z_][A-Za-z0-9_]*(\.[A-Za-z_][A-Za-z0-9_]*){0,2}")

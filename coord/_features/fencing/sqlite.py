@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from coord._features.fencing.sql import SCHEMA, SqlStore, TokenTable, execute_statement
 from coord._features.fencing.store import reject_stale
-from coord._platform.paths import expand_path
+from coord._settings.paths import expand_path
 from coord.errors import ConfigurationError, Unavailable
 
 if TYPE_CHECKING:

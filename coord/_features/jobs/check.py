@@ -23,7 +23,7 @@ from coord._features.locks.hold import Hold
 from coord._features.locks.hold_state import state_of
 from coord._features.locks.lock import gate_notice, has_outage
 from coord._features.work import WorkCall
-from coord._platform.logs import Log
+from coord._logs.logs import Log
 from coord._platform.mutexes import new_lock
 from coord._process.server import recycling_postponed
 from coord._records.job_trigger import Trigger, run_command

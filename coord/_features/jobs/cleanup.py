@@ -19,7 +19,7 @@ from coord._features.jobs import rules
 from coord._features.jobs.records import NEWEST, RECORDS, RETRY_DELAYS, job_of, record_path
 from coord._features.jobs.rules import Period
 from coord._features.jobs.selection import select_records
-from coord._platform.logs import Log
+from coord._logs.logs import Log
 from coord._records.job_pause import is_pause_path
 from coord._records.names import job_lock, shown_job
 from coord.errors import Conflict, CoordError, QuotaExceeded

@@ -12,7 +12,7 @@ from coord._consensus.machine.records import KeyRecord
 from coord._features.calls.config_writes import Entry, entry_of
 from coord._features.jobs.records import timestamp
 from coord._features.jobs.selection import select_records
-from coord._platform.logs import Log
+from coord._logs.logs import Log
 from coord._records.job_state import JobHolder
 from coord.errors import UnstorableValue
 

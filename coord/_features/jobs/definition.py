@@ -20,8 +20,8 @@ from coord._features.jobs.records import DONE, NEWEST, RAN, JobRun, check_due, c
 from coord._features.jobs.rules import Put, Update
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.usage.arguments import NAME_BYTES_MAX, check_name
-from coord._platform.callbacks import check_result
-from coord._platform.logs import Log
+from coord._features.usage.callbacks import check_result
+from coord._logs.logs import Log
 from coord._records.job_summary import summarize
 from coord._records.job_trigger import Trigger
 from coord._records.names import shown_job

@@ -20,8 +20,8 @@ from coord._features.jobs.rules import Period
 from coord._features.locks import blocks
 from coord._features.locks.hold_state import state_of
 from coord._features.running.seen import RunLosses, next_moment
-from coord._platform.logs import Log
-from coord._platform.warn_once import WarnOnce
+from coord._logs.logs import Log
+from coord._logs.warn_once import WarnOnce
 from coord._records.cancelled_run import CANCELLED_RUNS, CancelledRun
 from coord._records.names import has_item, item_of, set_of, shown_job, shown_lock
 from coord.errors import AuthenticationError, CoordError

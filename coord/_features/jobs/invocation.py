@@ -32,14 +32,14 @@ from coord._features.jobs.threads import start_thread
 from coord._features.running.enclosing import call_for, enclosing_works
 from coord._features.running.recording import record_loss
 from coord._features.running.skips import Skipper
-from coord._platform.logs import Log
+from coord._logs.logs import Log
 from coord._platform.mutexes import new_lock
-from coord._platform.strings import shortened
 from coord._platform.threads import BRIEF_WAIT_SECONDS
 from coord._records.job_attempts import ERROR_LENGTH_MAX, attempts_in
 from coord._records.job_record import RunRecord
 from coord._records.job_summary import summarize
 from coord._records.names import has_item, job_lock, key_job, set_of, shown_job
+from coord._text.strings import shortened
 from coord.errors import (
     AlreadyHeld,
     ClosedError,

@@ -53,10 +53,10 @@ from coord._features.running.enclosing import full_timeouts, working_under
 from coord._features.running.recording import record_skip
 from coord._features.signatures import JobParameters, JobResult, P, T
 from coord._features.usage.arguments import NAME_BYTES_MAX, check_name, check_number, timeout_seconds
+from coord._features.usage.callbacks import check_result, check_sync
 from coord._features.usage.reserved_names import warn_if_reserved
-from coord._platform.callbacks import check_result, check_sync
-from coord._platform.logs import Log
-from coord._platform.warn_once import WarnOnce
+from coord._logs.logs import Log
+from coord._logs.warn_once import WarnOnce
 from coord._records.job_trigger import Trigger
 from coord._records.names import KEY_LOCKS_LABEL, job_lock, key_job, set_of, slots_job, slots_label
 from coord.errors import ConfigurationError

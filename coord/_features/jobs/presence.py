@@ -24,9 +24,9 @@ from coord._features.calls.config_writes import outcome
 from coord._features.config.followed import DENIED_SECONDS, RETRY_SECONDS, Backoff, value_of
 from coord._features.jobs.definition import Schedule
 from coord._features.jobs.order import NO_PENALTY, RECYCLING_PENALTY, Place
-from coord._platform.logs import Log
+from coord._logs.logs import Log
+from coord._logs.warn_once import WarnOnce
 from coord._platform.threads import Task
-from coord._platform.warn_once import WarnOnce
 from coord._records.names import job_lock
 from coord._records.schedule_summary import declared_in
 from coord._records.timetable import serving_key, serving_owner

@@ -11,7 +11,6 @@ from typing import Any
 from coord._consensus.machine.job_usage import NEWEST as NEWEST
 from coord._consensus.machine.job_usage import RETRY_DELAYS as RETRY_DELAYS
 from coord._features.usage.arguments import check_address
-from coord._platform.strings import plain
 from coord._records.job_record import DONE as DONE
 from coord._records.job_record import FAILED as FAILED
 from coord._records.job_record import RUNNING as RUNNING
@@ -20,6 +19,7 @@ from coord._records.job_summary import RECORDS as RECORDS
 from coord._records.job_summary import job_of as job_of
 from coord._records.job_summary import record_path as record_path
 from coord._records.names import shown_job
+from coord._text.strings import plain
 from coord.errors import ConfigurationError
 
 #: The values of `JobRun.outcome`, besides DONE and PAUSED.

@@ -25,7 +25,7 @@ from coord._features.locks.hold import Hold
 from coord._features.locks.hold_state import HoldState, request_of, state_of
 from coord._features.locks.lock import Lock, new_request
 from coord._features.running.seen import RunLosses
-from coord._platform.logs import Log
+from coord._logs.logs import Log
 from coord._records.job_keys import ended_paths
 from coord._records.job_record import DONE, RunRecord
 from coord._records.names import shown_job

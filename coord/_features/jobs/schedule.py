@@ -21,7 +21,7 @@ from coord._features.jobs.sets.definition import SETS, SetDefinition
 from coord._features.jobs.timer import TIMER, refresh
 from coord._features.sources import source_of
 from coord._features.usage.arguments import NAME_BYTES_MAX, check_name
-from coord._platform.logs import Log
+from coord._logs.logs import Log
 from coord.errors import ConfigurationError
 
 if TYPE_CHECKING:

@@ -8,12 +8,12 @@ from collections.abc import Iterator
 from types import FrameType
 from typing import Any
 
+from coord._logs.tracebacks import application_traceback, is_internal
 from coord._platform.forks import WeakOrderedSet
 from coord._platform.interrupts import ignoring
-from coord._platform.passwords import without_passwords
-from coord._platform.strings import printable, shortened_lines
-from coord._platform.tracebacks import application_traceback, is_internal
 from coord._records.job_attempts import ERROR_LENGTH_MAX, TRACEBACK_LENGTH_MAX
+from coord._text.passwords import without_passwords
+from coord._text.strings import printable, shortened_lines
 
 _Frames = list[tuple[FrameType, int]]
 

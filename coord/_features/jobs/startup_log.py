@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from itertools import islice
 
 from coord._features.jobs.turn import Turn
-from coord._platform.logs import Log
+from coord._logs.logs import Log
 
 _log = Log("coord.jobs")
 

@@ -40,7 +40,7 @@ from coord._features.jobs.threads import start_thread
 from coord._features.jobs.turn import State, Turn
 from coord._features.jobs.withdrawals import Withdrawals
 from coord._features.locks.hold import Hold
-from coord._platform.logs import Log
+from coord._logs.logs import Log
 from coord._process import stop_limits
 from coord._records.job_items import ANNOUNCED
 from coord._records.job_trigger import TRIGGERS, Trigger, read_trigger, triggered_job

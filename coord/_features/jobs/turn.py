@@ -22,9 +22,9 @@ from coord._features.jobs.check import STUCK_MAX, Finding, PastRuns, ReportFilte
 from coord._features.jobs.definition import Schedule
 from coord._features.jobs.order import NO_PENALTY, RECYCLING_PENALTY, Place
 from coord._features.jobs.presence import Roster
-from coord._platform.logs import Log
+from coord._logs.logs import Log
+from coord._logs.warn_once import WarnOnce
 from coord._platform.threads import Task
-from coord._platform.warn_once import WarnOnce
 from coord._process.server import admits_run, is_due_for_recycling
 from coord._records.job_keys import retry_path
 from coord._records.job_pause import pause_path, pause_scopes, read_pause

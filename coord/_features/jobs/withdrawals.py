@@ -10,7 +10,7 @@ from coord._features.jobs.check import ReportFilter
 from coord._features.jobs.definition import Schedule, forget_timetables
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.jobs.threads import start_thread
-from coord._platform.logs import Log
+from coord._logs.logs import Log
 from coord.errors import AuthenticationError, CoordError
 
 _log = Log("coord.jobs")

@@ -21,8 +21,8 @@ from coord._client.loop import Loop
 from coord._features.calls.caller import Caller
 from coord._features.running.consequences import BLOCK, Seen
 from coord._features.running.seen import HoldLosses, next_moment
-from coord._platform.callbacks import check_ignored
-from coord._platform.logs import Log
+from coord._features.usage.callbacks import check_ignored
+from coord._logs.logs import Log
 from coord._platform.observed_events import Flag
 from coord._platform.threads import BRIEF_WAIT_SECONDS
 from coord._records.names import shown_lock

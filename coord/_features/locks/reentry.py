@@ -18,7 +18,7 @@ from coord._features.calls.caller import Caller, CallerVar, caller_of
 from coord._features.calls.steps import Steps, run
 from coord._features.locks.hold import Hold, await_lease, set_retention
 from coord._features.locks.hold_state import Phase, request_of, state_of
-from coord._platform.logs import Log
+from coord._logs.logs import Log
 from coord.errors import CoordError, LockLost, OutcomeUnknown
 
 _log = Log("coord.locks")

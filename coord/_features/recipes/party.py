@@ -17,7 +17,7 @@ from coord._features.config import reads
 from coord._features.config.watching import WatchOptions, await_current_keys, watch_keys
 from coord._features.recipes.reconciler import Command, Reconciler
 from coord._features.usage.arguments import NAME_BYTES_MAX, check_name
-from coord._platform.callbacks import check_ignored, check_sync
+from coord._features.usage.callbacks import check_ignored, check_sync
 from coord._platform.threads import copy_error
 from coord.errors import ConfigurationError, CoordError, OutcomeUnknown
 

@@ -20,7 +20,7 @@ from coord._features.calls.caller import Caller
 from coord._features.calls.config_writes import outcome
 from coord._features.config.config_map import ConfigMap
 from coord._features.locks.closing import wait_for_update
-from coord._platform.logs import Log
+from coord._logs.logs import Log
 from coord._platform.statements import InterruptSafeCondition
 from coord._platform.threads import BRIEF_WAIT_SECONDS, copy_error
 from coord.errors import CoordError, OutcomeUnknown

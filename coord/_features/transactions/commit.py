@@ -23,8 +23,8 @@ from coord._features.transactions.participants.base import BEST_EFFORT, MARKABLE
 from coord._features.transactions.participants.driver_errors import is_transient_for_participant
 from coord._features.transactions.records import TransactionRecords
 from coord._features.transactions.recovery import Branch, is_due
+from coord._logs.logs import Log
 from coord._platform.interrupts import ignoring, reraise_interrupt
-from coord._platform.logs import Log
 from coord.errors import (
     ClosedError,
     Conflict,

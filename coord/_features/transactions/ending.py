@@ -17,7 +17,7 @@ from coord._features.transactions.commit_hooks import run_commit_hooks
 from coord._features.transactions.interruption import Interruption, as_interrupt
 from coord._features.transactions.participants.base import RECOVERABLE
 from coord._features.transactions.recovery import Branch
-from coord._platform.logs import Log
+from coord._logs.logs import Log
 from coord.errors import ClosedError
 
 _log = Log("coord.transactions")

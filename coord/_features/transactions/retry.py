@@ -10,8 +10,8 @@ from coord._features.running import lost_terms
 from coord._features.transactions.participants.driver_errors import is_transient
 from coord._features.transactions.transaction import DistributedTransaction, may_have_committed, refusal_of
 from coord._features.usage.arguments import check_number
-from coord._platform.callbacks import check_result, check_sync
-from coord._platform.logs import Log
+from coord._features.usage.callbacks import check_result, check_sync
+from coord._logs.logs import Log
 from coord.errors import TransactionAborted, Unavailable
 
 T = TypeVar("T")

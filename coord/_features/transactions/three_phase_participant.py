@@ -22,10 +22,10 @@ from coord._features.transactions.participants.driver_errors import is_transient
 from coord._features.transactions.records import TransactionStatus
 from coord._features.transactions.recovery import Branch, connected
 from coord._features.transactions.resource import Resource
+from coord._features.usage.callbacks import check_result
+from coord._logs.logs import Log
 from coord._member.replica import member_of
-from coord._platform.callbacks import check_result
-from coord._platform.logs import Log
-from coord._platform.passwords import without_passwords
+from coord._text.passwords import without_passwords
 from coord.errors import ConfigurationError, TransactionAborted
 
 _log = Log("coord.transactions")

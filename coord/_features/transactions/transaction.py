@@ -19,7 +19,7 @@ from coord._features.transactions.participants.base import MARKABLE
 from coord._features.transactions.records import TransactionRecords
 from coord._features.transactions.recovery import Branch, check_name
 from coord._features.transactions.registry import Transactions, warn_if_unattended
-from coord._platform.logs import Log
+from coord._logs.logs import Log
 from coord.errors import ConfigurationError, Conflict, CoordError, ForkedError, HeuristicMixed, QueueFull, Unavailable
 
 T = TypeVar("T")

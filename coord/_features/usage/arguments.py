@@ -6,7 +6,7 @@ import re
 from datetime import timedelta
 
 from coord._durations import in_seconds
-from coord._platform.strings import plain
+from coord._text.strings import plain
 from coord.errors import ConfigurationError
 
 FOREVER = float("inf")

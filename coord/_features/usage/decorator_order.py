@@ -10,7 +10,7 @@ from inspect import isasyncgenfunction, isbuiltin, isclass, isgeneratorfunction
 from typing import Any
 from weakref import WeakValueDictionary
 
-from coord._platform.callbacks import name_of
+from coord._features.usage.callbacks import name_of
 from coord._platform.modules import imported
 
 #: By id, because a callable object may be unhashable. Each lookup of a method creates another object, so a method can

@@ -8,8 +8,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from coord._features.calls.caller import Caller, CallerVar
-from coord._platform.logs import Log
-from coord._platform.warn_once import WarnOnce
+from coord._logs.logs import Log
+from coord._logs.warn_once import WarnOnce
 from coord._records.names import election_lock
 from coord.errors import CoordError
 

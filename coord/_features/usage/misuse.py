@@ -12,11 +12,11 @@ from contextvars import ContextVar
 from inspect import isgenerator
 from typing import Any, TypeVar
 
+from coord._logs.logs import Log
+from coord._logs.warn_once import WarnOnce
 from coord._platform.green_threads import is_gevent_patched
-from coord._platform.logs import Log
 from coord._platform.modules import imported
 from coord._platform.threads import LoopFuture
-from coord._platform.warn_once import WarnOnce
 
 _log = Log("coord.usage")
 

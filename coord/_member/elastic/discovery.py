@@ -10,6 +10,7 @@ import math
 
 from coord._consensus.wire.frame import Identity, group_hash, same_cluster
 from coord._consensus.wire.peer_messages import SeedStatus, Seek, SeekResponse
+from coord._logs.logs import Log
 from coord._member.admission import Admission, is_address
 from coord._member.bootstrap import Bootstrap, is_fresh, unwritable
 from coord._member.discovery import Discovery
@@ -19,7 +20,6 @@ from coord._member.peer_monitor import PeerMonitor
 from coord._member.refusals import Refusals
 from coord._member.seed_list import DnsSeedList, address_number
 from coord._member.state import ReplicaState
-from coord._platform.logs import Log
 
 _log = Log("coord.raft")
 

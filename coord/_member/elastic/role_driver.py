@@ -7,12 +7,12 @@ from __future__ import annotations
 
 from coord._consensus.raft.membership import DEMOTE, PROMOTE, MemberChange, MemberRecord, Membership, placeholder_name
 from coord._consensus.raft.progress import Progress
+from coord._logs.logs import Log
 from coord._member.elastic.departures import Departures
 from coord._member.elastic.roles import TRANSFER, VOTE_MOVES_AFTER, MemberAssessment, RoleStep, next_step
 from coord._member.membership_requests import MembershipRequests
 from coord._member.seed_list import SeedList
 from coord._member.state import ReplicaState
-from coord._platform.logs import Log
 
 _log = Log("coord.raft")
 

@@ -31,13 +31,13 @@ from functools import partial
 from typing import Protocol
 
 from coord._client.loop import Loop
+from coord._logs.logs import Log
+from coord._logs.warn_once import WarnOnce
 from coord._platform import forks
 from coord._platform.clock import clock
 from coord._platform.interrupts import call_locked
-from coord._platform.logs import Log
 from coord._platform.mutexes import new_rlock
 from coord._platform.threads import Bell, is_awaited, wait_in_slices
-from coord._platform.warn_once import WarnOnce
 from coord._process import delayed, startups, uwsgi
 from coord._process.coordinators.serving import Serving
 from coord._process.coordinators.start_threads import StartThreads

@@ -21,12 +21,13 @@ from typing import Protocol
 from weakref import WeakMethod
 
 from coord._client.loop import Loop
-from coord._platform import forks, processes, variables
+from coord._logs.logs import Log
+from coord._platform import forks, processes
 from coord._platform.clock import clock
-from coord._platform.logs import Log
 from coord._process import delayed, frameworks, gunicorn, server, uwsgi
 from coord._process.who_serves import BROKER_ADVICE, BROKER_REASON, START_ADVICE, Decision, Evidence, Facts, decide
 from coord._records.work import Work, description_of
+from coord._settings import variables
 from coord.errors import ConfigurationError, CoordError
 
 _log = Log("coord.host")

@@ -9,8 +9,8 @@ from collections.abc import Callable
 from typing import Protocol
 
 from coord._client.outage import Outage
+from coord._logs.logs import Log
 from coord._platform.clock import clock
-from coord._platform.logs import Log
 from coord._platform.threads import Bell, start_thread, wait_for
 from coord._process import uwsgi
 from coord.errors import ConfigurationError, CoordError, ErrorKind, PermanentError, RetryableError, Unavailable, kind_of

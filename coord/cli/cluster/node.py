@@ -22,16 +22,16 @@ from coord._backends.member import take_commands_at
 from coord._backends.second_group import guard_of
 from coord._backends.settings import Settings
 from coord._consensus.security.keys import Keys
-from coord._platform.setting_warnings import alone_by_accident
+from coord._entry_points.node import Node
 from coord._platform.signals import TERMINATION
 from coord._platform.threads import SIGNAL_CHECK_SECONDS
 from coord._process.stop_limits import LEAVE_SECONDS
+from coord._settings.setting_warnings import alone_by_accident
 from coord.cli.cluster.settings import add_arguments, settings_of
 from coord.cli.output import complain, printable
 from coord.cli.subparsers import Subparsers
 from coord.contrib import systemd
 from coord.errors import CoordError
-from coord.node import Node
 from coord.transports.address import Address
 
 #: Seconds allowed for transferring leadership.

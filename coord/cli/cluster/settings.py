@@ -9,7 +9,7 @@ from typing import Any
 
 import coord.peer_list as peer_list
 from coord._backends.settings import Settings, merge, parse_options, read
-from coord._platform.paths import expand_path
+from coord._settings.paths import expand_path
 from coord.errors import ConfigurationError
 
 #: String settings and their help texts. The environment variables are COORD_NAME and so on.

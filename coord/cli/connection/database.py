@@ -31,7 +31,7 @@ def open_database(settings: Settings, *, may_install: bool = False, timeout: flo
     `timeout` shortens the wait for each response during the login.
     """
     from coord._backends.extras import loading
-    from coord.client import Client
+    from coord._entry_points.client import Client
 
     with settings.naming_sources():
         Client(settings.addresses, group=settings.group)  # never started: it checks the URL, the name and the driver

@@ -21,11 +21,11 @@ from coord._backends.store_backend import Role, StoreBackend
 from coord._client.loop import Loop
 from coord._client.remote.engine import Remote
 from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._entry_points.client import Client
 from coord._features.calls.caller import caller_of
 from coord._features.coordinator import Coordinator, backend_of, set_backend
 from coord._platform.sockets import socket_pair
 from coord._platform.threads import join
-from coord.client import Client
 from coord.options import Options
 
 #: Seconds allowed for finding a member.

@@ -17,8 +17,8 @@ from coord._backends.control.client import ControlClient, Unreachable, control_a
 from coord._backends.control.errors import FAILED, USAGE, CommandError
 from coord._backends.stores import Store, store_of
 from coord._client.moved import closed_warning
-from coord._platform import variables
-from coord._platform.paths import expand_path
+from coord._settings import variables
+from coord._settings.paths import expand_path
 from coord.cli.connection.takeover import MemberConnection, has_live_worker, is_shared
 from coord.cli.flags import REMOTE
 from coord.cli.output import complain

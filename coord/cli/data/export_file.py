@@ -12,7 +12,7 @@ from coord._consensus.machine.values import encode_value
 from coord._features.config.json_values import read_value, to_json
 from coord._features.config.own_keys import OWN_PREFIX
 from coord._features.config.settings import is_setting
-from coord._platform.strings import decode
+from coord._text.strings import decode
 from coord.errors import CoordError
 from coord.options import VALUE_BYTES_MAX
 

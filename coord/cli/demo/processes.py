@@ -9,9 +9,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from coord._backends.control.errors import CommandError
-from coord._platform import variables
 from coord._platform.clock import clock
 from coord._platform.signals import WITHOUT_TERMINAL
+from coord._settings import variables
 from coord.cli.demo.journal import Entry, Reader
 
 NAMES = ("a", "b", "c")

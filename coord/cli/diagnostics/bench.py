@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from dataclasses import asdict, dataclass
 
 from coord._backends.control.errors import FAILED, OK, USAGE, CommandError
+from coord._entry_points.client import Client, connect
 from coord._platform.clock import clock
 from coord.cli.connection.in_process import start_client
 from coord.cli.connection.selection import selected
@@ -21,7 +22,6 @@ from coord.cli.diagnostics.load import Histogram, Result
 from coord.cli.flags import add_node_arguments, add_timeout, seconds
 from coord.cli.output import DIM, GREEN, RED, Canvas, bar, print_json, style, table
 from coord.cli.subparsers import Subparsers
-from coord.client import Client, connect
 
 CALLS = {"put": load.puts, "read": load.reads, "lock": load.own_lock}
 #: Prefix of all keys and locks that the benchmark uses. It deletes the keys at the end.

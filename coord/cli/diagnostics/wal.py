@@ -25,7 +25,7 @@ from coord._consensus.storage.records import (
 )
 from coord._consensus.storage.recovery import is_segment_name, read_log
 from coord._consensus.storage.snapshots import DamagedSnapshot, is_snapshot_name, read_meta, verify_content
-from coord._platform.strings import printable
+from coord._text.strings import printable
 from coord.cli.subparsers import Subparsers
 
 OK, DAMAGED, USAGE = 0, 1, 2

@@ -23,14 +23,14 @@ from coord._features.jobs.records import DONE, PAUSED, RAN, RUNNING
 from coord._features.jobs.store import JobStore
 from coord._features.jobs.triggers import trigger
 from coord._features.usage.arguments import NAME_BYTES_MAX, check_name
-from coord._platform.strings import printable
-from coord._platform.time_text import parse_time
 from coord._platform.users import current_user
 from coord._records.job_trigger import run_command
 from coord._records.names import item_job, set_of, shown_job
 from coord._records.timetable import period_key
 from coord._reporting.job_outlook import abandoned_run, is_single_run
 from coord._reporting.job_status import JobStatus
+from coord._text.strings import printable
+from coord._text.time_text import parse_time
 from coord.cli.connection.job_store import ControlStore
 from coord.cli.connection.selection import selected
 from coord.cli.flags import add_node_arguments, seconds

@@ -19,9 +19,9 @@ from coord._features.coordinator import Coordinator
 from coord._features.jobs.admission import waits_after_restart
 from coord._features.jobs.rules import Period
 from coord._platform.clock import clock
-from coord._platform.setting_warnings import alone_by_accident
 from coord._platform.users import other_owner
 from coord._records.names import job_lock
+from coord._settings.setting_warnings import alone_by_accident
 from coord.cli.connection.in_process import InProcessConnection
 from coord.cli.connection.selection import Selection, selected
 from coord.cli.connection.standby import (

@@ -21,7 +21,8 @@ from coord._features import finishing
 from coord._features.calls.caller import caller_of
 from coord._features.coordinator import Coordinator
 from coord._features.locks.closing import end_blocks, exempt_enclosing
-from coord._platform import forks, green_threads, logs
+from coord._logs import logs
+from coord._platform import forks, green_threads
 from coord._platform.clock import clock
 from coord._platform.signals import TERMINATION, available, die_of
 from coord._process import frameworks

@@ -14,9 +14,9 @@ from django.db import transaction
 
 from coord._features.locks.reentry import Keeper
 from coord._features.transactions.participants.django import is_in_test_case
+from coord._logs.logs import blocking_logger
+from coord._logs.warn_once import WarnOnce
 from coord._platform.event_loops import running_event_loop
-from coord._platform.logs import blocking_logger
-from coord._platform.warn_once import WarnOnce
 from coord.contrib.django._connections import thread_connections
 from coord.errors import ConfigurationError
 

@@ -14,8 +14,8 @@ from asgiref.sync import SyncToAsync, ThreadSensitiveContext
 from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from coord._platform.logs import Log, blocking_logger, clean_up
-from coord._platform.warn_once import WarnOnce
+from coord._logs.logs import Log, blocking_logger, clean_up
+from coord._logs.warn_once import WarnOnce
 
 _log = Log("coord.host")
 _logger = blocking_logger("coord.host")

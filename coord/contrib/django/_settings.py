@@ -14,9 +14,9 @@ from django.utils import timezone
 
 import coord
 from coord._backends.second_group import guard_of
-from coord._platform import setting_warnings, variables
-from coord._platform.callbacks import check_sync
-from coord._platform.setting_warnings import Mistake
+from coord._features.usage.callbacks import check_sync
+from coord._settings import setting_warnings, variables
+from coord._settings.setting_warnings import Mistake
 from coord.contrib.django._connections import closing_connections
 from coord.errors import ConfigurationError
 

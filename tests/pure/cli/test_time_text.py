@@ -11,8 +11,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coord._platform.time_text import parse_duration, parse_time
 from coord._records.timetable import period_key
+from coord._text.time_text import parse_duration, parse_time
 from coord.cli.commands import build_parser
 from coord.cli.connection.stopped import _ago
 from coord.cli.output import local_time, zoned_time

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from coord._features.callables import Decorated, Name, ignoring_arguments
-from coord._platform.callbacks import check_ignored, check_result, check_sync
+from coord._features.usage.callbacks import check_ignored, check_result, check_sync
 
 
 def decorator(name: Name = "name") -> Callable[[Any], Any]:

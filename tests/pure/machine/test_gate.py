@@ -13,8 +13,8 @@ from coord._consensus.machine.state_machine import Machine
 from coord._consensus.machine.state_snapshot import DamagedState, read_state
 from coord._consensus.machine.values import pack
 from coord._consensus.wire.version import features
+from coord._logs import logs
 from coord._member.epoch import CLOCK_SKEW, gate_command
-from coord._platform import logs
 from pure.machine.lock_scenarios import EPOCH, MINUTE, A, B, C, Locks
 
 pytestmark = pytest.mark.one_python

@@ -6,11 +6,11 @@ import pytest
 
 from coord._features.jobs import rules
 from coord._features.jobs.stacks import describe, traceback_of
-from coord._platform.passwords import without_passwords
-from coord._platform.strings import shortened
 from coord._records.job_attempts import attempts_in
 from coord._records.job_record import RunRecord
 from coord._records.job_summary import summarize
+from coord._text.passwords import without_passwords
+from coord._text.strings import shortened
 from coord.cli.jobs.once_ls import _entries
 
 PASSWORD = "§" * 12

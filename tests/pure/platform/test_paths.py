@@ -9,7 +9,7 @@ import pytest
 import coord
 from coord._backends.etcd.address import parse
 from coord._consensus.security.keys import generate
-from coord._platform.paths import expand_path
+from coord._settings.paths import expand_path
 
 
 @pytest.fixture(autouse=True)

@@ -1,6 +1,6 @@
 """The record of the warnings that were logged."""
 
-from coord._platform.warn_once import WarnOnce
+from coord._logs.warn_once import WarnOnce
 
 
 def test_each_key_is_first_once_until_it_is_forgotten():

@@ -156,7 +156,11 @@ def hidden(source: ast.AST) -> set[str]:
 
 def test_every_import_is_a_statement() -> None:
     """Otherwise the tests of layers and cycles would miss it."""
-    for line in ("from importlib import import_module as load", "globals().update(x)", "sys.modules['coord.node']"):
+    for line in (
+        "from importlib import import_module as load",
+        "globals().update(x)",
+        "sys.modules['coord._entry_points.node']",
+    ):
         assert hidden(ast.parse(line))
     found = offenders({name: hidden(tree(path)) for name, path in SOURCES.items()})
     assert found == {

@@ -10,7 +10,7 @@ import pytest
 
 import coord
 import coord.aio
-from coord._platform.logs import Log
+from coord._logs.logs import Log
 from coord.aio.callbacks import Callbacks, Pump
 from real.aio.support import lose_session, one, run, soon
 from support.node_group import STEADY

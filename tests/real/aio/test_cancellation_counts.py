@@ -11,7 +11,7 @@ from contextlib import contextmanager, suppress
 import pytest
 
 import coord
-from coord._platform import logs
+from coord._logs import logs
 from coord._platform.event_loops import Interruption
 from real.aio.support import lose_session, one, run
 from support.waiting import MAX_WAIT

@@ -10,7 +10,7 @@ import coord
 import coord.aio
 from coord._features import hung_callbacks
 from coord._features.calls.caller import caller_of
-from coord._platform import logs
+from coord._logs import logs
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 

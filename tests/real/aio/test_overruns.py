@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 import coord
-from coord._platform import logs
+from coord._logs import logs
 from coord.aio import overruns
 from real.aio.support import lose_session, one, run
 from support.waiting import MAX_WAIT

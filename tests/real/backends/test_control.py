@@ -18,8 +18,8 @@ from coord._backends.control.client import ControlClient
 from coord._backends.control.errors import CommandError
 from coord._backends.control.listener import SOCKET, address_in, target_of
 from coord._backends.control.protocol import receive_frame, send_frame
+from coord._logs import logs
 from coord._member.lease_file import read_leases
-from coord._platform import logs
 from coord._platform.clock import clock
 from real.cli.holding import HoldClient
 from support.command_line import error_line, output

@@ -28,7 +28,7 @@ IMPORT = """
 import os, threading
 before = set(os.listdir("/proc/self/fd"))
 import coord
-import coord.node
+import coord._entry_points.node
 made = [coord.Node(), coord.Node("a", bind="tcp://127.0.0.1:0", data_dir="/nonexistent/x")]
 assert threading.enumerate() == [threading.main_thread()], threading.enumerate()
 assert set(os.listdir("/proc/self/fd")) == before

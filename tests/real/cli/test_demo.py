@@ -14,7 +14,7 @@ from types import SimpleNamespace
 import pytest
 
 from coord._backends.control.errors import CommandError
-from coord._platform import variables
+from coord._settings import variables
 from coord.cli.demo.command import demo
 from coord.cli.demo.journal import Reader, Writer
 from coord.cli.demo.processes import Workers, worker_environment

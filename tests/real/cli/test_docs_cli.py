@@ -14,9 +14,9 @@ from pathlib import Path
 
 import pytest
 
+from coord._entry_points.node import Node
 from coord.cli.commands import build_parser
 from coord.cli.completion import places
-from coord.node import Node
 from real.cli.examples import PAGE, examples, matches_page
 from support.command_line import StartNode, environment, in_parallel, parsed, run
 from support.fork_server import ForkedProcess

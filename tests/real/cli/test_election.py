@@ -13,7 +13,7 @@ import pytest
 
 import coord
 import coord.aio
-from coord._platform import logs
+from coord._logs import logs
 from real.cli.deployments import DEPLOYMENTS, STORES, Group, Servers
 from support.command_line import error_line, output, parsed
 from support.node_group import STEADY

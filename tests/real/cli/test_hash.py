@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from coord._backends.control.errors import FAILED, OK, USAGE
+from coord._entry_points.node import Node
 from coord.cli.diagnostics import hash as command
 from coord.cli.diagnostics.hash import DIVERGED, NOT_COMPARABLE, diverged_members, not_compared
-from coord.node import Node
 from support.command_line import NAMES, STEADY, StartNode, Trio, error_line, output, parsed, run
 from support.waiting import until
 

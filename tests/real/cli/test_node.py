@@ -14,7 +14,7 @@ from unittest import mock
 import pytest
 
 from coord._backends.control.errors import CommandError
-from coord.node import Node
+from coord._entry_points.node import Node
 from support import command_line
 from support.command_line import StartNode, environment, error_line, output, run
 from support.fork_server import ForkedProcess

@@ -24,9 +24,9 @@ from coord._consensus.storage.base import Recovered
 from coord._consensus.storage.directory import IDENTITY, StoredIdentity, open_directory
 from coord._consensus.storage.disk import DiskStorage
 from coord._consensus.storage.offline import MARKER, make_directory, open_stopped
+from coord._entry_points.node import Node
 from coord._features.fencing.guard import FenceGuard
 from coord.errors import CoordError, StaleToken, StorageError
-from coord.node import Node
 from coord.testing.memory_disk import MemoryDisk
 from real.cli.recovered_groups import token_of, wait_for_leader
 from simulated.storage.crash_workload import CHANGING

@@ -24,11 +24,11 @@ from coord._consensus.machine.lock_table import EPOCH_SHIFT
 from coord._consensus.machine.state_machine import Machine
 from coord._consensus.machine.state_snapshot import read_state
 from coord._consensus.storage.offline import open_stopped
+from coord._entry_points.node import Node
 from coord._member.epoch import initial_epoch
 from coord.cli.recovery import snapshot
 from coord.cli.recovery.restore_history import HISTORY_SUFFIX, RestoreHistory, locked
 from coord.cli.recovery.snapshot import read_file, write_file
-from coord.node import Node
 from real.cli.recovered_groups import PEERS, Old, saved_file, token_of, wait_for_leader
 from support.command_line import QUICK, Process, StartNode, Trio, error_line, output, parsed, run
 from support.waiting import until

@@ -8,8 +8,8 @@ import socket
 import pytest
 
 import coord
+from coord._features.health import Health
 from coord.contrib import systemd
-from coord.health import Health
 from support.waiting import MAX_WAIT, until
 
 COVERS = (Health,)

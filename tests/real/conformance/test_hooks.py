@@ -15,7 +15,7 @@ from coord._client.lease import JEOPARDY
 from coord._features.calls.caller import caller_of
 from coord._features.elections.candidate import ELECTIONS
 from coord._features.locks.hold_state import request_of
-from coord._platform import logs
+from coord._logs import logs
 from real.conformance.holds import election_lock, in_thread, sync
 from support.node_group import await_renewal
 from support.waiting import MAX_WAIT, until

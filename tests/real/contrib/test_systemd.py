@@ -14,8 +14,8 @@ from unittest import mock
 import pytest
 
 import coord
+from coord._features.health import WorkerHealth
 from coord.contrib import systemd
-from coord.health import WorkerHealth
 from support.harness import STORES, Harness
 from support.node_group import STEADY
 from support.pages import blocks, read, shell_variables

@@ -13,8 +13,8 @@ import coord
 from coord._backends.settings import Settings
 from coord._consensus.machine import commands
 from coord._features.calls.caller import Caller, caller_of
+from coord._logs import logs
 from coord._member import leader_tasks
-from coord._platform import logs
 from coord.cli.connection.in_process import InProcessConnection, start_client
 from support.command_line import error_line, run, run_process
 from support.ports import free_addresses

@@ -18,7 +18,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 import coord
 import coord.aio
 from coord._backends.control.errors import NO_QUORUM
-from coord._platform import logs
+from coord._logs import logs
 from coord.cli.main import main
 from coord.metrics import dashboard
 from coord.metrics.alerts import render

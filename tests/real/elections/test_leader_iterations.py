@@ -16,8 +16,8 @@ from coord._features.recipes.shards import planner
 from coord._features.running import lost_terms
 from coord._features.running.enclosing import enclosing_works
 from coord._features.usage import misuse
-from coord._platform import logs
-from coord._platform.warn_once import WarnOnce
+from coord._logs import logs
+from coord._logs.warn_once import WarnOnce
 from coord.aio.bridge import spawn
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until

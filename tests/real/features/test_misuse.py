@@ -17,7 +17,7 @@ import pytest
 import coord
 import coord.aio
 from coord._features.usage import misuse
-from coord._platform.warn_once import WarnOnce
+from coord._logs.warn_once import WarnOnce
 from coord.aio.bridge import bridge_of
 from support.node_group import STEADY
 from support.waiting import until

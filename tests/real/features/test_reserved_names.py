@@ -7,7 +7,7 @@ import pytest
 
 import coord
 import coord.aio
-from coord._platform import logs
+from coord._logs import logs
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT
 

@@ -15,8 +15,8 @@ from coord._features.elections.candidate import Candidate
 from coord._features.jobs.presence import Announcer
 from coord._features.transactions import recovery
 from coord._features.usage import election_mistakes
+from coord._logs import logs
 from coord._member.optional import optional
-from coord._platform import logs
 from coord._process import uwsgi
 from coord._process.coordinators.lifecycle import Lifecycle, State
 from coord.aio import jobs as async_jobs
@@ -52,7 +52,7 @@ PROCESS_WIDE = """
 import logging, os
 from coord._features.transactions.participants import postgresql_marker
 from coord._features.usage import misuse
-from coord._platform import logs
+from coord._logs import logs
 from coord.contrib.django import _connections
 from coord.metrics import export, multiprocess
 

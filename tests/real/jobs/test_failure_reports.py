@@ -10,7 +10,7 @@ import pytest
 import coord.aio
 from coord._backends.client import check_name, process_name
 from coord._backends.member_config import generate_name
-from coord._platform import logs
+from coord._logs import logs
 
 
 def test_the_traceback_of_an_async_schedule_starts_in_its_function(tmp_path, caplog):

@@ -11,7 +11,7 @@ import pytest
 
 import coord
 import coord.aio
-from coord._platform import logs
+from coord._logs import logs
 from coord.testing import in_memory
 from support.overdue_schedules import LONG_PERIOD
 from support.waiting import MAX_WAIT

@@ -10,7 +10,7 @@ import pytest
 
 import coord
 from coord._consensus.raft.batch import NOOP, encode_entry, make_batch
-from coord._platform import logs
+from coord._logs import logs
 from support.node_group import QUICK, STEADY, Group, PartitionableNode
 from support.waiting import MAX_WAIT, until
 

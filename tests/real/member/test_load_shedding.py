@@ -38,9 +38,9 @@ from coord._consensus.wire.client_messages import (
     WatchRequest,
 )
 from coord._consensus.wire.peer_messages import Keepalives
+from coord._logs import logs
 from coord._member.clients import rate_limit
 from coord._member.clients.service import Service
-from coord._platform import logs
 from coord._platform.clock import clock
 from coord.options import KIB, MIB
 from support.node_group import QUICK, Group

@@ -12,7 +12,7 @@ from prometheus_client import CollectorRegistry, Gauge
 
 import coord
 from coord._backends import host
-from coord._platform.warn_once import WarnOnce
+from coord._logs.warn_once import WarnOnce
 from coord.metrics import collector, export, partial_page
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until

@@ -25,9 +25,9 @@ import coord
 import coord.contrib.flask
 from coord._features.dashboard import actions, job_cache
 from coord._features.dashboard.job_cache import JOB_CACHE, JobCache
+from coord._features.health import Health
 from coord._records.timetable import Timetable
 from coord.contrib import dashboard
-from coord.health import Health
 from real.dashboard.viewer import patient_actions  # noqa: F401
 from real.metrics.browser import HOSTILE, Page, browser, chromium, run_job, serving, serving_asgi, store_schedule  # noqa: F401
 from support.etcd_servers import Etcd

@@ -11,7 +11,7 @@ import pytest
 
 import coord
 import coord.aio
-from coord.opening import Opened
+from coord._entry_points.opening import Opened
 from support.etcd_servers import Etcd
 from support.ports import free_addresses
 from support.slow import slow

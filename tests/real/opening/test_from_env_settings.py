@@ -15,9 +15,9 @@ import pytest
 import coord
 import coord.aio
 from coord._consensus.security.keys import generate
-from coord._platform import variables
+from coord._entry_points.environment import command_variables
+from coord._settings import variables
 from coord.cli.cluster import settings as flags
-from coord.environment import command_variables
 from support.checkout import ROOT
 
 SECRET, OTHER = "17" * 32, "29" * 32
@@ -223,7 +223,9 @@ def test_the_async_factory_passes_every_argument(monkeypatch):
     parameters = inspect.signature(coord.from_env).parameters
     assert inspect.signature(coord.aio.from_env).parameters == parameters
     here, calls = coord.Client(MEMBER), []
-    monkeypatch.setattr(coord.environment, "from_env", lambda **arguments: calls.append(arguments) or here)
+    monkeypatch.setattr(
+        coord._entry_points.environment, "from_env", lambda **arguments: calls.append(arguments) or here
+    )
     arguments = {name: name for name in parameters} | {"healthcheck": None}  # a function would be wrapped
     assert coord.aio.from_env(**arguments).sync is here
     assert calls == [arguments]

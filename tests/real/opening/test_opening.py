@@ -23,8 +23,8 @@ from coord._backends import host as host_member
 from coord._backends.helper import Helper
 from coord._backends.host import ATTACH, HostMember, attach_address
 from coord._client.loop import Loop
+from coord._entry_points.opening import Opened
 from coord._platform.clock import clock
-from coord.opening import Opened
 from coord.transports import socket_paths
 from real.opening.fixtures import SMALL, Opener
 from support.command_line import output

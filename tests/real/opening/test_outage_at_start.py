@@ -10,7 +10,7 @@ import pytest
 import coord
 import coord.aio
 import coord.contrib.asgi
-from coord._platform import logs
+from coord._logs import logs
 from coord._process import frameworks, gunicorn
 from coord._process.coordinators import start_threads
 from coord.aio import bridge

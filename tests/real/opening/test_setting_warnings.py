@@ -10,10 +10,10 @@ import pytest
 
 import coord
 import coord.aio
+from coord._entry_points.environment import command_variables
 from coord._platform import containers
 from coord._process import frameworks
 from coord.cli.main import main
-from coord.environment import command_variables
 from support.waiting import until
 
 URL = "postgres://app:hunter2@127.0.0.1:1/one"

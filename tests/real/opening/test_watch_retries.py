@@ -9,7 +9,8 @@ import pytest
 import coord
 import coord.aio
 from coord._features.config import retrying
-from coord._platform import forks, logs
+from coord._logs import logs
+from coord._platform import forks
 from coord._process import frameworks
 from coord._process.coordinators import start_threads
 from coord.errors import HandshakeFailed

@@ -7,7 +7,7 @@ import pytest
 
 import coord
 from coord._features.calls.caller import caller_of
-from coord._platform import logs
+from coord._logs import logs
 from coord._process import frameworks
 from support.node_group import STEADY
 from support.waiting import LONG_WAIT, MAX_WAIT, until

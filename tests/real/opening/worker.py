@@ -12,7 +12,7 @@ import time
 from typing import Any
 
 import coord
-from coord.opening import Opened
+from coord._entry_points.opening import Opened
 from support.member_program import Served, say, serve
 
 #: A forked child exits after this long, even if the test fails.

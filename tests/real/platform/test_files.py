@@ -17,7 +17,7 @@ from coord._consensus.security.keys import generate
 from coord._consensus.storage import position
 from coord._platform import file_locks, files
 from coord._platform.descriptors import Descriptors
-from coord._platform.paths import expand_path, without_trailing_slash
+from coord._settings.paths import expand_path, without_trailing_slash
 from coord.transports import port_file
 from coord.transports.address import parse_peer
 from coord.transports.ipc import PathClaim

@@ -9,7 +9,8 @@ pytestmark = pytest.mark.newest
 
 PROGRAM = """
 import logging, os, threading
-from coord._platform import forks, logs
+from coord._platform import forks
+from coord._logs import logs
 
 stream_lock, writing, forking = threading.Lock(), threading.Event(), threading.Event()
 

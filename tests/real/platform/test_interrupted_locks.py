@@ -14,7 +14,8 @@ from prometheus_client import CollectorRegistry
 import coord
 from coord._backends import extras
 from coord._features.calls.caller import caller_of
-from coord._platform import forks, logs
+from coord._logs import logs
+from coord._platform import forks
 from coord._platform.lazy_future import LazyFuture
 from coord._platform.mutexes import new_lock, new_rlock
 from coord._platform.statements import InterruptSafeCondition
@@ -63,7 +64,8 @@ FORK = """
 import _thread, os, signal, sys, threading
 {before}
 os.register_at_fork(after_in_parent=_thread.interrupt_main)
-from coord._platform import forks, logs
+from coord._platform import forks
+from coord._logs import logs
 import logging
 
 signal.signal(signal.SIGINT, signal.default_int_handler)

@@ -9,8 +9,8 @@ from collections.abc import Iterator
 import pytest
 
 import coord
-from coord._platform import logs
-from coord._platform.logs import REPEATS_MAX, WAITING_MAX, Log
+from coord._logs import logs
+from coord._logs.logs import REPEATS_MAX, WAITING_MAX, Log
 from support.waiting import MAX_WAIT, until
 
 pytestmark = pytest.mark.newest

@@ -20,7 +20,8 @@ import pytest
 
 import coord
 from coord._features.locks import lock as locks
-from coord._platform import interrupts, logs, scopes, statements
+from coord._logs import logs
+from coord._platform import interrupts, scopes, statements
 from coord.aio.schedule import _catch_exit
 from support.waiting import MAX_WAIT, until
 

@@ -6,7 +6,7 @@ import pytest
 
 import coord
 from coord._backends.postgres.backend import PostgresBackend
-from coord._platform import logs
+from coord._logs import logs
 from support.waiting import MAX_WAIT
 
 

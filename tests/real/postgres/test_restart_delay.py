@@ -4,7 +4,7 @@ import signal
 from dataclasses import replace
 
 import coord
-from coord._platform import logs
+from coord._logs import logs
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT
 

@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 
 import coord
-from coord._platform import unreferenced
+from coord._process import unreferenced
 from support.checkout import search_path
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until

@@ -449,7 +449,7 @@ print(idle.submit(abs, -1).result())
 def test_a_supervisor_whose_main_thread_has_ended_warns_that_its_work_has_stopped(tmp_path, work, is_warned):
     program = f"""
 import logging
-from coord._platform import logs
+from coord._logs import logs
 stop_limits.CHILDREN_SECONDS = 0.0
 logging.basicConfig(stream=sys.stdout)
 context = multiprocessing.get_context("fork")

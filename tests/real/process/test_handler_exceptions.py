@@ -13,7 +13,8 @@ import pytest
 
 import coord
 from coord._features.transactions.participants.base import BestEffort
-from coord._platform import forks, logs, threads
+from coord._logs import logs
+from coord._platform import forks, threads
 from coord.testing.participants import HookedParticipant
 from coord.transports.inline_connection import InlineConnection
 from support.time_limits import SoftTimeLimit, assert_reaches_caller, expire, run_handler

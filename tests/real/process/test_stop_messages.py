@@ -16,7 +16,7 @@ from coord._features import finishing
 from coord._features.calls.caller import caller_of
 from coord._features.jobs.recorder import RunRecorder
 from coord._features.jobs.stacks import stack_of
-from coord._platform import logs
+from coord._logs import logs
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT
 

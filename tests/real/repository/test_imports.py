@@ -173,7 +173,7 @@ def test_a_command_loads_the_member_only_if_it_may_run_one(command, loads_member
 
 def test_an_application_that_is_named_like_the_command_gets_the_public_names():
     script = "import sys; sys.argv[0] = 'bin/coord'; from coord import *; print(Lock.__module__, open.__module__)"
-    assert run(script) == "coord coord.opening\n"
+    assert run(script) == "coord coord._entry_points.opening\n"
 
 
 OLD_PATHS = """

@@ -14,7 +14,7 @@ import prometheus_client
 import pytest
 
 import coord
-from coord.opening import Opened
+from coord._entry_points.opening import Opened
 from coord.transports.curve import new_secret, public_of
 from real.security.secure_group import SecureGroup
 

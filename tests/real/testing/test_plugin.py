@@ -180,7 +180,7 @@ seen = set()
 sys.meta_path.insert(0, Recorder())
 import coord.testing.group
 assert "pytest" not in sys.modules
-assert {"coord.node", "coord.testing.group"} <= seen
+assert {"coord._entry_points.node", "coord.testing.group"} <= seen
 """
 
 

@@ -16,7 +16,7 @@ from sqlalchemy import orm
 import coord
 import coord.aio
 from coord._features.calls.remote_view import RemoteView
-from coord._platform import logs
+from coord._logs import logs
 from real.transactions.cases import on, on_postgres, transact
 from real.transactions.engines import engine_of
 from real.transactions.in_doubt import Row, leave_in_doubt

@@ -11,7 +11,7 @@ import pytest
 import coord
 from coord._features.transactions.participants.adapt import adapt
 from coord._features.transactions.participants.base import FORMAT_ID
-from coord._platform import logs
+from coord._logs import logs
 from real.transactions.cases import on, transact
 from support.databases import dsn, run, write
 from support.waiting import MAX_WAIT, until

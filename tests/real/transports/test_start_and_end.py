@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 import zmq
 
-from coord._platform import logs
+from coord._logs import logs
 from coord.errors import ConfigurationError
 from coord.transports import link, poller
 from coord.transports.zeromq import ZeroMQTransport

@@ -8,8 +8,8 @@ import pytest
 import coord
 from coord._features.calls.local_view import LocalView
 from coord._features.usage import misuse
-from coord._platform import logs
-from coord._platform.warn_once import WarnOnce
+from coord._logs import logs
+from coord._logs.warn_once import WarnOnce
 from coord._records.election_transfer import TRANSFERS
 from coord.testing import Group
 from support.waiting import MAX_WAIT

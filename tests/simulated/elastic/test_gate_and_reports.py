@@ -9,8 +9,8 @@ import pytest
 
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.lock_table import EPOCH_SHIFT
+from coord._logs import logs
 from coord._member.metric_values import metric_values_of
-from coord._platform import logs
 from simulated.elastic.simulation import OPTIONS, PROTOCOL_0_4, ElasticSimulation, Pod
 
 #: The start of epoch 1,000,000 as Unix time.

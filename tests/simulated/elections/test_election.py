@@ -11,7 +11,7 @@ import pytest
 import coord
 from coord._features.elections.election import Election
 from coord._features.elections.leadership import Leader, Leadership
-from coord._platform import logs
+from coord._logs import logs
 from coord.testing import Group
 from support.waiting import MAX_WAIT
 

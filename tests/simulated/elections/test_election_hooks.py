@@ -160,7 +160,7 @@ def test_a_candidate_whose_hook_raises_resigns_and_campaigns_again_later(
     assert group.now - after[0] >= TTL
     group.run(1.0)
     assert len(after) == 2 and election.is_leader
-    coord._platform.logs.flush(5.0)
+    coord._logs.logs.flush(5.0)
     assert "ZeroDivisionError: the first time" in caplog.text
 
 

@@ -17,7 +17,7 @@ from coord._features.elections.leadership import calls_of
 from coord._features.elections.transfers.listing import list_elections
 from coord._features.elections.transfers.operation import NoAnswer, transfer
 from coord._features.jobs.store import CoordinatorStore
-from coord._platform import logs
+from coord._logs import logs
 from coord._records.election_transfer import REQUESTED, TRANSFERS, Transfer, transfer_key
 from coord.testing import Group
 from support.slow import slow

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 import coord
-from coord._platform import logs
+from coord._logs import logs
 from coord.testing import Group
 from support.waiting import MAX_WAIT
 

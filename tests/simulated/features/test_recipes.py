@@ -18,7 +18,7 @@ from coord._features.recipes.counter import Counter
 from coord._features.recipes.party import Party
 from coord._features.recipes.reconciler import Reconciler
 from coord._features.usage.arguments import NAME_BYTES_MAX
-from coord._platform import logs
+from coord._logs import logs
 from coord.testing import Group
 from support.slow import slow
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from coord._features.calls.caller import caller_of
 from coord._features.jobs.store import CoordinatorStore
-from coord._platform import logs
+from coord._logs import logs
 from simulated.jobs.deployment import NOON
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 import coord
-from coord._platform import logs
+from coord._logs import logs
 from coord.testing import Group
 from simulated.jobs.clients import ClientDeployment
 from simulated.jobs.deployment import NOON

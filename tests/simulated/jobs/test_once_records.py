@@ -15,7 +15,7 @@ from coord._features.calls.caller import caller_of
 from coord._features.jobs import cleanup as job_cleanup
 from coord._features.jobs.once import JobSettings, records
 from coord._features.jobs.records import NEWEST, RETRY_DELAYS, record_path
-from coord._platform import logs
+from coord._logs import logs
 from coord.testing import Group
 from support.slow import slow
 

@@ -4,7 +4,7 @@ import pytest
 
 import coord
 from coord._features.calls.caller import caller_of
-from coord._platform import logs
+from coord._logs import logs
 from coord.testing import Group
 
 pytestmark = pytest.mark.quick

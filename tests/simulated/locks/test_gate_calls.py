@@ -15,7 +15,7 @@ from coord._consensus.raft.batch import encode_entry
 from coord._consensus.wire.version import NEWEST
 from coord._features.calls.caller import caller_of
 from coord._features.elections.decorators import LeadershipFinder
-from coord._platform import logs
+from coord._logs import logs
 from coord.testing import Group
 
 pytestmark = pytest.mark.quick

@@ -7,7 +7,7 @@ from unittest import mock
 import pytest
 
 import coord
-from coord._platform import logs
+from coord._logs import logs
 from coord.testing import Group
 from support.holds import take
 from support.waiting import MAX_WAIT

@@ -4,9 +4,9 @@ import pytest
 
 import coord.testing
 from coord._features.calls.caller import caller_of
+from coord._features.health import why_not_ready
 from coord._reporting.facts import Facts
 from coord._reporting.member_problems import member_problems, why_no_commit
-from coord.health import why_not_ready
 from coord.options import Options
 from coord.testing.disk import SimDisk
 from coord.testing.hardware import Hardware, StartArguments, address_of

@@ -15,7 +15,7 @@ import pytest
 import coord
 from coord._features import work_failures
 from coord._features.calls.caller import caller_of
-from coord._platform import logs
+from coord._logs import logs
 from coord._records.work_failure import FAILURES
 from coord._reporting.facts import facts_in
 from coord._reporting.failure_rows import read_failures, with_failures

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 import coord
-from coord._platform import logs
+from coord._logs import logs
 from coord.testing import Group
 
 pytestmark = pytest.mark.quick

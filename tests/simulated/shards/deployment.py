@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from unittest import mock
 
 import coord
-from coord._platform.logs import Log
+from coord._logs.logs import Log
 from coord.testing.hardware import Hardware
 from coord.testing.network import NetworkConditions, between
 from coord.testing.random_streams import stream

@@ -12,7 +12,7 @@ import coord
 from coord._features.calls.caller import caller_of
 from coord._features.elections.candidate import ELECTIONS
 from coord._features.recipes.shards.worker import WORKERS, Worker
-from coord._platform import logs
+from coord._logs import logs
 from coord._records import shard_layout
 from coord.testing import Group
 

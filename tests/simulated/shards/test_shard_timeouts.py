@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 import coord
-from coord._platform import logs
+from coord._logs import logs
 from simulated.shards.deployment import Deployment
 
 

@@ -9,7 +9,7 @@ from coord._consensus.machine import outcomes
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._features.calls.caller import caller_of
 from coord._features.transactions.participants.base import FORMAT_ID
-from coord._platform import logs
+from coord._logs import logs
 from coord.testing import Group
 from coord.testing.participants import HookedParticipant
 from simulated.transactions.simulation import protocol_2

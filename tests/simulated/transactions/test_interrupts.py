@@ -11,7 +11,7 @@ import coord
 from coord._features.transactions.ending import HANG_SECONDS
 from coord._features.transactions.interruption import RESOLVE_SECONDS
 from coord._features.transactions.ledger import TransactionLedger
-from coord._platform import logs
+from coord._logs import logs
 from coord.testing import Group
 from coord.testing.participants import HookedParticipant
 from support.simulated_databases import Database

@@ -12,7 +12,7 @@ import pytest
 import coord
 from coord._features.calls.caller import caller_of
 from coord._features.transactions.participants.base import FORMAT_ID
-from coord._platform import logs
+from coord._logs import logs
 from coord.testing import Group
 from coord.testing.participants import HookedParticipant
 from support.simulated_databases import Database

@@ -19,7 +19,7 @@ from coord._features.recipes.shards.worker import Worker
 from coord._features.running.recording import record_loss
 from coord._features.usage import decorator_order, misuse
 from coord._features.usage.arguments import check_name, check_number
-from coord._platform.callbacks import check_sync
+from coord._features.usage.callbacks import check_sync
 from coord._records import shard_layout as keys
 from coord._records.names import shard_lock
 from coord._records.shard_layout import ITEMS_MAX, Layout

@@ -23,7 +23,7 @@ from coord._features.locks.lock import lock_delay
 from coord._features.running.enclosing import working_under
 from coord._features.work import NotStarted
 from coord._features.work_failures import record_failure
-from coord._platform.logs import Log
+from coord._logs.logs import Log
 from coord._platform.threads import THREAD_LIMIT_REMEDY
 from coord._records.names import shard_lock
 from coord._records.shard_layout import Item, Layout

@@ -22,7 +22,7 @@ from coord._features.locks.hold import requirement
 from coord._features.recipes.reconciler import RELOAD_SECONDS, Command
 from coord._features.recipes.shards.ownership import ShardSettings
 from coord._features.recipes.shards.plan import plan
-from coord._platform.logs import Log
+from coord._logs.logs import Log
 from coord._records import shard_layout as keys
 from coord._records.names import election_lock, planner_election, shard_locks_prefix
 from coord._records.shard_layout import ITEMS_MAX, Item, Layout, StoredPlan, StoredWorker

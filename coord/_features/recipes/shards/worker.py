@@ -15,7 +15,7 @@ from coord._features.recipes.reconciler import RELOAD_SECONDS, Command, Reconcil
 from coord._features.recipes.shards.ownership import ItemCandidate, Shard, ShardSettings
 from coord._features.recipes.shards.planner import Planner
 from coord._features.usage.arguments import FOREVER
-from coord._platform.logs import Log
+from coord._logs.logs import Log
 from coord._records import shard_layout as keys
 from coord._records.shard_layout import Item, StoredPlan
 from coord._records.work import Work

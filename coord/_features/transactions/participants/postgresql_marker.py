@@ -19,8 +19,8 @@ from coord._features.transactions.participants.postgresql import (
     fail_if,
     has_failed,
 )
-from coord._platform.logs import Log
-from coord._platform.warn_once import WarnOnce
+from coord._logs.logs import Log
+from coord._logs.warn_once import WarnOnce
 from coord.errors import ConfigurationError, TransactionAborted
 
 _log = Log("coord.transactions")

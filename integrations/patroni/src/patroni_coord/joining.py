@@ -10,7 +10,7 @@ from itertools import chain
 from pathlib import Path
 
 import coord
-from coord.opening import Opened
+from coord._entry_points.opening import Opened
 from patroni_coord.settings import Settings
 
 _log = logging.getLogger(__name__)

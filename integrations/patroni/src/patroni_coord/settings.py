@@ -13,8 +13,8 @@ import yaml
 
 import coord
 from coord._backends.member_config import VOTERS
-from coord._platform.paths import expand_path
-from coord._platform.strings import split_list
+from coord._settings.paths import expand_path
+from coord._text.strings import split_list
 
 _PREFIX = "PATRONI_COORD_"
 #: Settings that Patroni copies into the section of every store.

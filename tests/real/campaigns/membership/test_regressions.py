@@ -11,10 +11,10 @@ import coord
 from coord._consensus.raft.progress import REPLICATE
 from coord._consensus.raft.roles import LEADER
 from coord._features.calls.member_view import _membership_timeout_error
+from coord._logs import logs
+from coord._logs.logs import Log
 from coord._member.membership_requests import MembershipRequest
-from coord._platform import logs
 from coord._platform.clock import clock
-from coord._platform.logs import Log
 from support.raft_cluster import Cluster
 from support.waiting import MAX_WAIT
 

@@ -14,7 +14,7 @@ import coord.aio
 from coord._features.calls.caller import caller_of
 from coord._features.elections import stand_in
 from coord._features.usage import election_mistakes as mistakes
-from coord._platform import logs
+from coord._logs import logs
 from coord.testing import in_memory
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until

@@ -10,7 +10,7 @@ import pytest
 import coord
 import coord.aio
 from coord._features import unserved
-from coord._platform import logs
+from coord._logs import logs
 from coord._process import frameworks
 from coord._process.coordinators import serving
 from real.contrib.serving.declarations import declare, script

@@ -225,7 +225,7 @@ def test_the_log_is_flushed_if_gevent_patches_after_the_import(directory):
     pytest.importorskip("gevent")
     source = """
 import logging, os, sys
-from coord._platform import logs
+from coord._logs import logs
 from gevent import monkey
 
 monkey.patch_all()
@@ -240,7 +240,7 @@ os._exit(0)
 def test_loggers_that_the_applications_configuration_has_disabled_are_reported_once(directory):
     source = """
 import logging.config, sys
-from coord._platform import logs
+from coord._logs import logs
 
 log = logs.Log("coord.host")
 logging.config.dictConfig({"version": 1})

@@ -22,7 +22,7 @@ import coord.aio
 from coord._features.calls.caller import caller_of
 from coord._features.locks import blocks
 from coord._features.usage import misuse
-from coord._platform.warn_once import WarnOnce
+from coord._logs.warn_once import WarnOnce
 from coord.contrib import asgi
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until

@@ -11,9 +11,9 @@ from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError
 
+from coord._entry_points.environment import command_variables
 from coord.cli.main import main
 from coord.contrib import django as plugin
-from coord.environment import command_variables
 
 
 class Command(BaseCommand):  # type: ignore[misc]

@@ -13,10 +13,10 @@ from coord._backends.shared import SharedBackend
 from coord._consensus.security.keys import Keys
 from coord._features.calls.caller import Caller
 from coord._features.coordinator import Coordinator
-from coord._platform.callbacks import check_sync
+from coord._features.usage.callbacks import check_sync
 from coord._platform.green_threads import is_gevent_patched
-from coord._platform.strings import plain
 from coord._process import shutdown
+from coord._text.strings import plain
 from coord.errors import ConfigurationError
 from coord.metrics.default_registry import GLOBAL_REGISTRY, Registry, Unset
 from coord.options import Options, options_or_default

@@ -19,21 +19,21 @@ from coord._backends.stores import store_of
 from coord._backends.temporary_group import TemporaryGroup
 from coord._client.loop import Loop
 from coord._consensus.security.keys import Keys, check_keys
+from coord._entry_points.client import Client
+from coord._entry_points.opening import Opened
 from coord._features.calls.caller import Caller, CallerVar, HasCaller, caller_of
 from coord._features.coordinator import Coordinator, backend_of
 from coord._features.healthcheck import watch_health
-from coord._platform import setting_warnings, variables
-from coord._platform.callbacks import check_sync
-from coord._platform.logs import Log, warn_in_test
-from coord._platform.paths import expand_path
-from coord._platform.setting_warnings import Mistake
-from coord._platform.strings import plain
+from coord._features.usage.callbacks import check_sync
+from coord._logs.logs import Log, warn_in_test
 from coord._process import frameworks, shutdown
 from coord._process.coordinators.serving import Serving
-from coord.client import Client
+from coord._settings import setting_warnings, variables
+from coord._settings.paths import expand_path
+from coord._settings.setting_warnings import Mistake
+from coord._text.strings import plain
 from coord.errors import ConfigurationError
 from coord.metrics.default_registry import GLOBAL_REGISTRY, Registry, Unset
-from coord.opening import Opened
 from coord.options import Options, options_or_default
 from coord.peer_list import DnsName
 

@@ -14,7 +14,7 @@ from coord._consensus.security.keys import Keys
 from coord._features.calls.caller import Caller
 from coord._features.coordinator import Coordinator, backend_of
 from coord._features.unserved import ask_group
-from coord._platform.strings import plain
+from coord._text.strings import plain
 from coord.metrics.default_registry import Registry
 from coord.options import Options, options_or_default
 

@@ -4,6 +4,10 @@ from __future__ import annotations
 
 from coord._client.watches import Event, Watch
 from coord._consensus.security.keys import Keys
+from coord._entry_points.client import Client, connect
+from coord._entry_points.environment import from_env
+from coord._entry_points.node import Node
+from coord._entry_points.opening import open
 from coord._features.calls.config_writes import Entry
 from coord._features.calls.status import LeaderChange, Member, Status
 from coord._features.cluster import Cluster
@@ -32,8 +36,6 @@ from coord._features.transactions.three_phase import ThreePhaseTransaction
 from coord._features.transactions.transaction import DistributedTransaction
 from coord._platform import preloaded as _preloaded  # noqa: F401
 from coord._records.work import Work
-from coord.client import Client, connect
-from coord.environment import from_env
 from coord.errors import (
     AlreadyHeld,
     AuthenticationError,
@@ -69,8 +71,6 @@ from coord.errors import (
     UnstorableValue,
     Unsupported,
 )
-from coord.node import Node
-from coord.opening import open
 from coord.options import Options
 
 __all__ = [

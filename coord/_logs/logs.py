@@ -20,13 +20,13 @@ from collections.abc import Callable
 from contextvars import Context, copy_context
 from types import TracebackType
 
+from coord._logs.tracebacks import application_traceback
+from coord._logs.warn_once import WarnOnce
 from coord._platform import forks
 from coord._platform.forks import ForkGuard
 from coord._platform.interrupts import Mutex, acquire_into, ignoring, interrupt_in
 from coord._platform.mutexes import new_lock
-from coord._platform.strings import printable, printable_lines
-from coord._platform.tracebacks import application_traceback
-from coord._platform.warn_once import WarnOnce
+from coord._text.strings import printable, printable_lines
 
 #: Maximum number of queued messages. Further messages are dropped and counted.
 WAITING_MAX = 1000

@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 
-from coord._platform.strings import variable
+from coord._text.strings import variable
 from coord.errors import ConfigurationError
 
 PREFIX = "COORD_"

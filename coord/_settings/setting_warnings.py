@@ -12,10 +12,10 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from coord._platform.logs import blocking_logger
-from coord._platform.paths import expand_path
-from coord._platform.strings import variable
-from coord._platform.variables import NAMES, PREFIX, name_of, text
+from coord._logs.logs import blocking_logger
+from coord._settings.paths import expand_path
+from coord._settings.variables import NAMES, PREFIX, name_of, text
+from coord._text.strings import variable
 
 #: The settings that connect a process to other machines.
 LINKS = ("endpoints", "peers", "seeds")

@@ -1,0 +1,1 @@
+"""Logging that never blocks its caller, and the tracebacks that coord logs and stores."""

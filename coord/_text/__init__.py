@@ -1,0 +1,1 @@
+"""Text as people type and read it: lists, durations, times, escapes and masked passwords."""

@@ -79,7 +79,7 @@ class Health(ABC):
 
     def ready(self) -> str:
         """Check that this process can use its group."""
-        return self._check_on_loop(lambda loop: self._why_not_ready(loop) or str(loop.engine.own.refusal or ""))
+        return self._check_on_loop(lambda loop: self._why_not_ready(loop) or str(loop.local.own.refusal or ""))
 
     def leads(self) -> str:
         """Check that this coordinator's member is the group's leader."""

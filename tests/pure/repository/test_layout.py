@@ -164,7 +164,6 @@ def test_every_import_is_a_statement() -> None:
         assert hidden(ast.parse(line))
     found = offenders({name: hidden(tree(path)) for name, path in SOURCES.items()})
     assert found == {
-        "coord._platform.old_paths": {"import_module"},
         "coord.cli.jobs.application": {"import_module"},
         "coord._features.usage.streams": {"__class__"},  # a proxy of the server's callables, and not of a module
     }

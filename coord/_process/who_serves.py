@@ -84,8 +84,8 @@ class Decision(NamedTuple):
     serves: bool
     #: A clause for log messages.
     reason: str
-    #: The kind of this process, if it serves after all when no other process does. Earlier releases let every process
-    #: serve, so a program may have declared its work only in such a process.
+    #: The kind of this process, if it serves after all when no other process does. A program may have declared its work
+    #: only in such a process.
     fallback: Kind | None = None
     #: If the process does not serve, what would change that. It completes "If this process should run the work, ...".
     advice: str = ""

@@ -3,9 +3,7 @@
 Followers exchange no entries, so only the leader can know this. A follower requests the leader's assessment every few
 seconds, and the leader also sends it after each change. Both use the wake-ups of the heartbeats.
 
-The exchange has no protocol version, because a new version would prevent a rollback. Instead, the request is a
-`Keepalive` for `NO_SESSION`, which is harmless to a leader of an earlier release. Only a member that has sent the
-request receives a `HealthReport`.
+The request is a `Keepalive` for `NO_SESSION`. Only a member that has sent the request receives a `HealthReport`.
 """
 
 from __future__ import annotations
@@ -175,7 +173,7 @@ class Assessments:
         core = self._replica.core
         for event in events:
             if event.kind == DOWN:
-                self._subscriptions.pop(event.peer, None)  # its next process may run an earlier release
+                self._subscriptions.pop(event.peer, None)  # its next process subscribes again
             elif event.kind == UP and core.leading is not None:
                 self._missed[event.peer] = core.commit
 

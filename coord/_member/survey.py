@@ -4,8 +4,8 @@ Raft uses only the links to and from the leader. The survey also finds cut links
 restarting, and wrong clocks. Each answer returns on the connection of its request, as a client's does. A member without
 a leader therefore learns whether its workers can use another member.
 
-As in `coord._member.assessments`, the request is a `Keepalive`, and only its sender receives the new message. Earlier
-releases ignore the request, because no leader has its term.
+As in `coord._member.assessments`, the request is a `Keepalive`, and only its sender receives the new message.
+No leader has the request's term, so the request is never mistaken for a renewal.
 """
 
 from __future__ import annotations
@@ -236,7 +236,7 @@ class Survey:
         return [name for name in connected if name in core.membership.pinned or not core.belonged]
 
     def _awaits_first_answer(self, name: str) -> bool:
-        """Return whether to ask a newly connected member now. A lost request must not suggest an earlier release."""
+        """Return whether to ask a newly connected member now. Its first request may have been lost."""
         now = self._replica.now
         return name not in self._answers and now - self._first_asked_at.get(name, now) < _RECENT_SECONDS
 

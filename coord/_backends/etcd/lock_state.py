@@ -77,8 +77,7 @@ class LockClaim(NamedTuple):
     def encode(self) -> bytes:
         """Encode the claim as JSON with the rank first, so that etcd can sort the queue by value.
 
-        Values without a rank start with "owner" and sort first. This includes values written by older releases, which
-        ignore the rank when reading.
+        Values without a rank start with "owner" and sort first. This includes the claims in old keys.
         """
         fields = self._asdict()
         if not self.function:

@@ -75,13 +75,13 @@ class Follower:
         known = self.state
         ttl = max(state.longest_lease, known.longest_lease, int(self._options.session_ttl * NANOSECONDS))
         has_rows = bool(state.last.position)
-        # If the row that raised the protocol version was lost, processes of an older release may be running again.
+        # Only a later row may raise the version, because processes that support no newer one may still be running.
         protocol = state.machine.protocol if has_rows else NEWEST
         used = known.machine.token
         try:
             if has_rows or has_recovered:
-                seconds = ttl / NANOSECONDS
-                command = gate_command(state.machine, now, seconds, protocol=protocol, recovered=has_rows, used=used)
+                seconds, is_exact = ttl / NANOSECONDS, state.keeps_sessions or not has_rows
+                command = gate_command(state.machine, now, seconds, is_exact=is_exact, recovered=has_rows, used=used)
             else:
                 command = start_command(now)
         except ValueError as error:

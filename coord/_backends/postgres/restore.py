@@ -33,7 +33,7 @@ def restore(database: Database, backup: MachineState, now: float) -> LogState:
     ttls = [session.ttl for session in machine.sessions.values()]
     ttl = max(int(Options().session_ttl * NANOSECONDS), machine.locks.gate.ttl_max, *ttls)
     try:
-        gate = gate_command(machine, now, ttl / NANOSECONDS, protocol=NEWEST, recovered=True)
+        gate = gate_command(machine, now, ttl / NANOSECONDS, recovered=True)
     except ValueError as error:
         raise ConfigurationError(str(error)) from error
     machine.transactions.id_prefix = 0

@@ -1,6 +1,6 @@
 """The TTLs and revocations of lock requests.
 
-They are stored separately from the holds, because members and clients of earlier releases rely on a hold's fields.
+They are stored separately from the holds, because snapshots and messages fix the fields of a hold.
 
 A *revoked* hold still excludes other requests, because its holder may not know yet. The holder acknowledges by
 releasing the hold. Until then the leader does not renew its session, so its lease ends first in any case. If the holder

@@ -46,7 +46,7 @@ def revoke(table: LockTable, sessions: Mapping[int, SessionRecord], index: int, 
 def empty_queues(table: LockTable, sessions: Mapping[int, SessionRecord], index: int, now: int) -> None:
     """Remove every waiting request, and recall the cached holds.
 
-    Clients of all releases resubmit a request that has disappeared.
+    A client resubmits a request that has disappeared.
     """
     for lock in sorted((lock for lock in table.records() if lock.queue or lock.cache), key=lambda lock: lock.name):
         table.recall(lock, now)

@@ -61,7 +61,7 @@ class HoldRecord(NamedTuple):
 
     @property
     def alias(self) -> int:
-        """The token of a job's lock as listed to clients of 0.4.0, which read `granted` from its low bits.
+        """Another token by which the revoke commands in old logs can name this hold.
 
         If it differs from `token`, it has no epoch, so it passes no fence. Only a revoke command accepts it.
         """

@@ -23,6 +23,6 @@ class CacheState(NamedTuple):
     holds: tuple[RequestId, ...]
     #: The cluster time at which the recall ends, or 0 if there has been no recall.
     recall_ends: int = 0
-    #: Non-blocking requests that are queued until the recall ends. Clients of all releases resubmit a request that has
-    #: disappeared from the queue, and it is then denied.
+    #: Non-blocking requests that are queued until the recall ends. A client resubmits a request that has disappeared
+    #: from the queue, and it is then denied.
     attempts: tuple[RequestId, ...] = ()

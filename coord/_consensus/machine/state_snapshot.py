@@ -16,8 +16,8 @@ msgpack array of rows. The rows are::
     waiting      lock, session, request, shared, priority, delay, value, requested at, requested
                  by lock, then as they will be granted
 
-Format 3 appends rows that start with their kind. A state without such rows is written as format 2, so members that run
-protocol version 1 never receive format 3::
+Format 3 appends rows that start with their kind. A state without such rows is written as format 2, because all members
+must write identical snapshots::
 
     closed       opened, ceiling, exceptions                          by opened
     decision     the fields of `Decision`, with a count for its operations, which follow as rows      by id

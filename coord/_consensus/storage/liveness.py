@@ -23,9 +23,9 @@ PREFIX = "alive-"
 _MEMBER = "member-"
 #: The prefix of a second lock, which marks the worker with that name as a `coord` command or a temporary client.
 COMMAND = "command-"
-#: The newest protocol version of the release whose workers leave their file empty.
+#: The protocol version of a worker that could not write its file.
 _VERSION_IF_EMPTY = 2
-#: The size of the version field, which is all that older releases read. The stamp follows it.
+#: The size of the version field. The stamp follows it.
 _VERSION_BYTES = 8
 _STAMP_BYTES_MAX = 160
 

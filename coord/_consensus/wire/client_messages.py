@@ -66,9 +66,9 @@ WELCOMES = (ATTACHED, FULL, OTHER_GROUP)
 #: `AttachResponse.state`. OVER: the session is not open as of `index`; if it ever was, it has ended.
 OPEN, OVER = "open", "over"
 #: State of a request in a lock row. CACHED: held, and reusable until a recall makes it HELD again. Only a client that
-#: has cached the hold, which requires protocol version 4, receives that state.
+#: has cached the hold receives that state.
 HELD, CACHED, WAITING, GONE = "held", "cached", "waiting", "gone"
-#: Held, but the client must release it. A client that does not support revocation gets GONE instead.
+#: Held, but the client must release it.
 REVOKED = "revoked"
 
 #: `QueryResponse.status`. LATE: the query timed out. COMPACTED: the state at that revision is no longer available, so
@@ -91,8 +91,7 @@ HELLO, CLIENTS, WINDOW_FULL, BYTES, QUERIES, WATCHES, FORBIDDEN = (
 )
 REASONS = (HELLO, CLIENTS, WINDOW_FULL, BYTES, QUERIES, WATCHES, FORBIDDEN)
 #: A number that no query has. A `Busy` for it announces that the member is about to restart. The client then sends no
-#: more queries that cannot be retried, and confirms that with a query of this number. Releases up to 0.4.0 never send
-#: either message, and take the announcement for an ordinary rejection, so it needs no protocol version.
+#: more queries that cannot be retried, and confirms that with a query of this number.
 DRAIN = 0
 #: The option that sets the limit, for each reason that has a configurable limit.
 LIMITS = {BYTES: "max_clients_bytes", QUERIES: "max_client_questions"}
@@ -208,22 +207,22 @@ class QueryRequest:
       answer returns for use with the next page. COMPACTED if the revision is too old. Without `values`, every value is
       b"".
     - "notices" (): None. Sent inline, on a new connection. Each later frame on that connection is a key or a prefix in
-      UTF-8. Members of 0.5.0 and earlier answer UNSUPPORTED, also to the next two queries.
+      UTF-8.
     - "tracked_get" and "tracked_range": like "get" and "range", and the next change of the answer causes a notice.
     - "job_records" (prefix, selection, after): (whether there are more, rows). One page of a selection from
-      `coord._consensus.machine.job_selection`. Members of 0.5.0 and earlier answer UNSUPPORTED.
+      `coord._consensus.machine.job_selection`.
     - "count" (prefix): the number of keys with the prefix.
     - "count_except" ("", prefix): the number of keys without the prefix. Members of 0.10.0 answer UNSUPPORTED.
     - "destination" (): the group's new address if a move is complete, or else "". Sent only to a member whose `Welcome`
       has the setting "handed_over".
     - "lock" (name): (cluster time, whether the group can grant anything yet, permits or 0, holders, queue, delays,
-      number of holders, length of the queue). A client that supports protocol version 4 also gets the
-      (session, request) of each cached hold, as further fields. At most ROWS_MAX of each. Holders have the fields of
+      number of holders, length of the queue), followed by the (session, request) of each cached hold. At most
+      ROWS_MAX of each. Holders have the fields of
       `coord._consensus.machine.lock_table.HoldRecord`, those in the queue the fields of `Waiting`, all with b"" as
       `value` unless that names a `coord` command. Delays are (slot, not before, not before for shared requests,
       owner).
     - "locks" (prefix, after): (names, whether there are more). In order, from the first above `after` on.
-    - "sessions" (after): a page of `SessionRow`s as JSON, in order, whose ids are above `after`. Needs protocol 6.
+    - "sessions" (after): a page of `SessionRow`s as JSON, in order, whose ids are above `after`.
     - "leader" (lock): the holder of an election's lock: (owner, token, value, for how long it has held it), or None.
     - "hold" (lock, session, request, token, shared): whether exactly this hold exists.
     - "pins" (lock), "stem" (session), "transaction" (id), "transactions" (after): as in `_client.view`.
@@ -236,9 +235,8 @@ class QueryRequest:
       incarnation), as this member sees them.
     - "history" (): rows of (how long ago or -1, term, leader, reason): see `coord.LeaderChange`; oldest first.
     - "report" (): the contents of the dashboard, as JSON: see `coord._member.report`.
-    - "health" (): `coord._reporting.group_facts.GroupFacts`, as JSON. Members of 0.5.0 and earlier answer UNSUPPORTED.
-    - "probe_links" (): None. The members check their links, and "health" then shows the results. Members of 0.6.0 and
-      earlier answer UNSUPPORTED.
+    - "health" (): `coord._reporting.group_facts.GroupFacts`, as JSON.
+    - "probe_links" (): None. The members check their links, and "health" then shows the results.
     - "readiness" (): why the member of a `coord.open` host is not ready, or "".
     - "confirm" (): None. With `linearizable`, `QueryResponse.index` includes everything that was committed when it was
       asked.
@@ -258,20 +256,19 @@ class QueryRequest:
 
 @dataclass(slots=True)
 class LongQueryRequest(QueryRequest):
-    """A query that carries a register value, which may be longer than other arguments. Requires protocol version 2."""
+    """A query that carries a register value, which may be longer than other arguments."""
 
 
 @dataclass(slots=True)
 class InlineQueryRequest(QueryRequest):
-    """A query that a caller's thread sends directly, on a second connection. `session` identifies the client. Requires
-    protocol version 2."""
+    """A query that a caller's thread sends directly, on a second connection. `session` identifies the client."""
 
     session: int = 0
 
 
 @dataclass(slots=True)
 class InlineSubmit:
-    """A single command that a caller's thread sends directly, on a second connection. Requires protocol version 2.
+    """A single command that a caller's thread sends directly, on a second connection.
 
     `session` identifies the client. All of the client's earlier commands must have completed. The member answers with
     `Replies`, and omits the `LockUpdate` for a grant or release that the reply reports.
@@ -444,7 +441,7 @@ class LockUpdate:
 @dataclass(slots=True)
 class CommandResults:
     """Combines `LockUpdate`, `Replies` and `Taken` in a single frame, so that a command costs only one socket write and
-    one wake-up. Requires protocol version 3."""
+    one wake-up."""
 
     session: int
     index: int
@@ -483,7 +480,7 @@ class Renewed:
 
 @dataclass(slots=True)
 class RenewedWithAge(Renewed):
-    """A `Renewed` that also reports how stale the member's replica is. Requires protocol version 2.
+    """A `Renewed` that also reports how stale the member's replica is.
 
     This replaces the client's next ping, which saves both sides a wake-up.
 

@@ -6,9 +6,9 @@ Layout, little endian::
     max_version 1 | slot 4 | fingerprint 8 | group number 8 | sender's incarnation 8 | recipient's incarnation 8
     term 8 | sender's name | recipient's name | the message's fields
 
-`version` is the frame's protocol version, which never exceeds the cluster protocol version
-(`coord._consensus.wire.version`). `max_version` is the newest version that the sender supports. The magic, `version`
-and `max_version` keep these positions in all future versions. `length` covers the whole frame.
+`version` is the frame's protocol version, which never exceeds `Membership.frame_version`. `max_version` is the newest
+version that the sender supports. The magic, `version` and `max_version` keep these positions in all future versions.
+`length` covers the whole frame.
 
 Frames name their recipient because ZeroMQ reconnects to any process that listens at an address (pitfall 48). A
 heartbeat's commit index is only valid for one follower's log (pitfall 17), so no other follower may act on it.

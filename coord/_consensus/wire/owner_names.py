@@ -1,7 +1,7 @@
 """Binds session owner strings to CURVE keys, and converts them to the names that users see.
 
 A client ends its owner string with a tag that is derived from its public key. Every member can therefore check which
-key a session belongs to, without any replicated state. Earlier releases treat the tag as part of the instance.
+key a session belongs to, without any replicated state.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import hashlib
 from coord._consensus.wire.client_messages import INSTANCE_DIGITS
 
 #: The length of a tag. 30 bits are enough, because only listed keys can connect, and the tag also depends on a random
-#: instance, so nobody can prepare a matching key. Default names still fit in the header of protocol version 1.
+#: instance, so nobody can prepare a matching key.
 TAG_LENGTH = 6
 
 

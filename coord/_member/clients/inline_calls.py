@@ -34,10 +34,7 @@ class PendingInlineCall(NamedTuple):
     entry: bytes = b""
 
     def implies(self, outcomes: list[tuple[int, replies.Reply]], row: LockRow) -> bool:
-        """Return whether this call's reply is among `outcomes`, and makes the lock update `row` unnecessary.
-
-        Earlier releases, which need every update, send no lock commands inline.
-        """
+        """Return whether this call's reply is among `outcomes`, and makes the lock update `row` unnecessary."""
         reply = dict(outcomes).get(self.sequence or -1)
         if reply is None:
             return False

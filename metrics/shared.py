@@ -53,7 +53,7 @@ _RESTLESS = (
     "coord_peer_round_trip_",
     "coord_raft_leader_contact_",
 )
-#: The timestamp of a member's file that is only rewritten after a change. Earlier releases treat it as always fresh.
+#: The timestamp of a member's file that is only rewritten after a change.
 _UNTIL_CHANGED = math.inf
 
 _publishers: forks.WeakOrderedSet[Publisher] = forks.WeakOrderedSet()
@@ -215,13 +215,13 @@ class Publisher:
 def member_has_port(path: str) -> bool | None:
     """Return whether the member of the data directory `path` serves a metrics port.
 
-    Return None if that is unknown, because the member publishes no metrics, or runs 0.6.0 or earlier.
+    Return None if that is unknown, because the member publishes no metrics.
     """
     with suppress(OSError):
         for file in MetricsDirectory(path).files():
             content = file.read()
             if content.get("member") and file.has_writer():
-                return content.get("has_port")
+                return bool(content["has_port"])
     return None
 
 
@@ -264,10 +264,10 @@ class SharedSource:
         total = Sample({}, {("coord_up",): 0})
         members = [one for one in contents if one.get("member") and one["gauges"] and now - one["at"] < _STALE_SECONDS]
         # A paused member cannot report that the session of the worker in its own process has expired.
-        paused = {one.get("pid") for one in contents if one.get("member") and one["gauges"] and one not in members}
+        paused = {one["pid"] for one in contents if one.get("member") and one["gauges"] and one not in members}
         for content in contents:
             total.add_counters(content.get("counters", {}))
-            if "pid" in content and content["pid"] in paused and now - content["at"] >= _STALE_SECONDS:
+            if content["pid"] in paused and now - content["at"] >= _STALE_SECONDS:
                 continue
             if content in members or not (content.get("member") or any(_has_expired(content, one) for one in members)):
                 for key, value in content.get("gauges", {}).items():

@@ -99,7 +99,7 @@ def read_cancelled_runs(config: ConfigReader) -> list[CancelledRun]:
     """Return the valid records, oldest first. May block, and raises CoordError."""
     try:
         rows = sorted(config.range(CANCELLED_RUNS)[1], key=lambda row: row[1].revision)
-    except AuthenticationError:  # a client may be allowed to read only the prefixes of 0.9.0
+    except AuthenticationError:  # a client's permissions need not cover this prefix
         return []
     return [run for _, record in rows if (run := decode_cancelled_run(record))]
 

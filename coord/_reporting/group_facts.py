@@ -41,7 +41,7 @@ class SurveyFacts(TypedDict):
     backlogs: dict[str, Backlog]
     #: The other members that report a full or stalled disk.
     disk_faults: list[str]
-    #: By healthy member: for how many seconds it has not answered the survey. Those of 0.6.0 and earlier never do.
+    #: By healthy member: for how many seconds it has not answered the survey.
     unanswered: dict[str, float]
     #: By member: the seconds by which its wall clock is ahead of this member's.
     clocks: dict[str, int]
@@ -55,23 +55,7 @@ class SurveyFacts(TypedDict):
     is_duplicate: bool
 
 
-class _LaterFacts(TypedDict, total=False):
-    """The fields that members of 0.6.0 do not report."""
-
-    survey: SurveyFacts
-    #: Whether this host is a spare, and no member reports a leader.
-    has_lost_group: bool
-    #: Whether this member has yet to catch up after its start. Its copy of the state can then have any age.
-    is_catching_up: bool
-    #: The first few files that this member's next start needs and would not find. Members of 0.8.0 do not report it.
-    missing_files: list[str]
-    #: By member to which this member has no connection: the error, or "" if none is known. Added after 0.9.0.
-    disconnected: dict[str, str]
-    #: The members whose data directories this member refuses, while it has no leader. Added after 0.9.0.
-    refused_members: list[str]
-
-
-class GroupFacts(_LaterFacts):
+class GroupFacts(TypedDict):
     """One member's knowledge of its group. Other releases read it as JSON, so fields can only be added."""
 
     member: str
@@ -88,6 +72,15 @@ class GroupFacts(_LaterFacts):
     has_disk_fault: bool
     #: Whether this member's copy of the state may lack writes that are more than a few seconds old.
     is_outdated: bool
+    #: Whether this member has yet to catch up after its start. Its copy of the state can then have any age.
+    is_catching_up: bool
+    #: Whether this host is a spare, and no member reports a leader.
+    has_lost_group: bool
+    #: The first few files that this member's next start needs and would not find.
+    missing_files: list[str]
+    #: By member to which this member has no connection: the error, or "" if none is known.
+    disconnected: dict[str, str]
+    survey: SurveyFacts
     #: The remaining fields explain why there is no leader.
     why_no_leader: str
     lacks_majority: bool
@@ -95,3 +88,5 @@ class GroupFacts(_LaterFacts):
     refusal: str
     #: Why handshakes fail with so many voters that the others are not a majority, or "".
     key_failure: str
+    #: The members whose data directories this member refuses.
+    refused_members: list[str]

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from coord._reporting.facts import Facts
-from coord._reporting.problem_kinds import CRITICAL, GROUP, LISTED_MAX, WARNING, Problem, Subject
+from coord._reporting.problem_kinds import LISTED_MAX, Problem, Subject
 from coord._reporting.problems import find_problems, find_unchecked
 
 _PROBLEM_FIELDS = "kind", "name", "text", "remedy", "severity", "scope"
@@ -30,22 +30,15 @@ def with_problems_of(report: Mapping[str, Any], facts: Facts) -> dict[str, Any]:
     return {
         **report,
         "problems": [*added["problems"], *report.get("problems", ())][:LISTED_MAX],
-        "problem_count": added["problem_count"] + report.get("problem_count", len(report.get("problems", ()))),
+        "problem_count": added["problem_count"] + report.get("problem_count", 0),
         "unchecked": report.get("unchecked", added["unchecked"]),
     }
 
 
 def problems_in(report: Mapping[str, Any]) -> list[Problem]:
-    """Return the problems that a report lists. Those of 0.5.0 have only a kind, a name and a text."""
+    """Return the problems that a report lists."""
     return [
-        Problem(
-            row["kind"],
-            Subject("unknown", row["name"]),
-            row["text"],
-            row.get("remedy", ""),
-            row.get("severity", CRITICAL if row["kind"] in ("unreachable", "quorum") else WARNING),
-            row.get("scope", GROUP),
-        )
+        Problem(row["kind"], Subject("unknown", row["name"]), row["text"], row["remedy"], row["severity"], row["scope"])
         for row in report.get("problems", ())
     ]
 

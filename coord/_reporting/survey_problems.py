@@ -9,7 +9,7 @@ from coord._reporting.problem_kinds import Problem, Subject
 from coord._reporting.work_problems import duration_text
 
 _CLOCK_SECONDS_MAX = 60
-#: A member that has not answered the survey within this many seconds may run an earlier release, or have a bad link.
+#: A member that has not answered the survey within this many seconds may have a bad link.
 _ANSWER_SECONDS = 2.0
 
 

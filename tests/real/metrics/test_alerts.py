@@ -182,18 +182,6 @@ SCENARIOS = {
         None,
     ),
     "job fails, and a client's record is stale": (job(steady(2), steady(200), MEMBERS), "CoordJobsFail"),
-    "job fails on an older release": (
-        without("coord_job_") | {of("coord_jobs_total", "b", result="failed"): rising(1)},
-        "CoordJobsFail",
-    ),
-    "job fails during an upgrade": (
-        CASES["CoordJobsFail"] | without("coord_job_", "b") | {of("coord_jobs_total", "b", result="failed"): rising(1)},
-        "CoordJobsFail",
-    ),
-    "job of an older node has recovered": (
-        without("coord_job_", "b") | {of("coord_jobs_total", "b", result="failed"): rising(1)},
-        None,
-    ),
     "schedule is slightly late": (schedule(steady(540)), None),
     "schedule is between two long runs": (schedule("0x39 7200 0x4"), None),
     "schedule failed once and was given up": (

@@ -49,7 +49,8 @@ def test_a_file_without_periodic_writes_expires_after_the_first_scrape(tmp_path,
     (tmp_path / "identity").touch()
     file = MetricsDirectory(str(tmp_path)).claim()
     try:
-        file.write({"counters": {}, "gauges": {("coord_up",): 1}, "member": True, "at": shared._UNTIL_CHANGED})
+        content = {"counters": {}, "gauges": {("coord_up",): 1}, "member": True, "pid": 1}
+        file.write({**content, "at": shared._UNTIL_CHANGED})
         source = shared.SharedSource("g", "a", str(tmp_path))
         monkeypatch.setattr(shared, "_STALE_SECONDS", 3600.0)
         assert source.read()["coord_up",] == 1

@@ -57,7 +57,7 @@ def test_a_takeover_continues_the_counters_without_adding_files(counted_holds, t
                 time.sleep(0.02)
     """
     assert counted_holds(program.format(1)) == 1
-    for path in list(tmp_path.glob("*slot0.db")):  # earlier releases name their files after the process
+    for path in list(tmp_path.glob("*slot0.db")):  # without file locks, the name has the process id
         path.rename(path.with_name(path.name.replace("slot0", "1")))
     assert [counted_holds(program.format(count)) for count in (2, 3)] == [2, 3]
     assert len(list(tmp_path.glob("counter_coord-*.db"))) == 2

@@ -117,7 +117,7 @@ def test_a_follower_shows_the_work_of_the_group(site):
     check_long_and_hostile_names(page, second)
     check_a_dead_member(page, site.workers["web-3"])
     check_the_report_of_an_elastic_group(page)
-    check_the_report_of_an_older_member(page)
+    check_a_report_without_an_assessment(page)
 
 
 def check_a_healthy_group(page):
@@ -254,13 +254,12 @@ def check_the_report_of_an_elastic_group(page):
         assert page.text("#notice").startswith("The group started empty")
 
 
-def check_the_report_of_an_older_member(page):
-    def older_report(self, build=Report.build):
+def check_a_report_without_an_assessment(page):
+    def unassessed_report(self, build=Report.build):
         report = build(self)
-        del report["health"]
-        newer = "jobs", "job_count", "schedules", "schedule_count", "shards", "shard_count", "election_count"
-        return {key: value for key, value in report.items() if key not in newer}
+        report["health"]["assessment"] = None
+        return report
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Report, "build", older_report)
+        patch.setattr(Report, "build", unassessed_report)
         page.until(lambda: page.fact("Healthy members") == "unknown", "the page shows the health as unknown")

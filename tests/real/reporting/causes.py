@@ -129,7 +129,6 @@ def dropped_large_frames(site, monkeypatch):
 
 
 def leader_without_assessments(site, monkeypatch):
-    # A leader of release 0.5.0 ignores these requests.
     monkeypatch.setattr("coord._member.assessments.Assessments.on_request", lambda *arguments: None)
     group = _three_members(site)
     return Caused(group.nodes["a"], group.nodes["a"].group, lambda: _make_b_lead(group))

@@ -88,7 +88,7 @@ class Site(ExitStack):
 
 
 def set_thresholds(monkeypatch, **values):
-    """Set constants in all loaded modules of coord that have them. This also works with an earlier release's layout."""
+    """Set constants in all loaded modules of coord that have them."""
     modules = [module for name, module in sys.modules.copy().items() if name.startswith("coord.")]
     for name, value in values.items():
         owners = [module for module in modules if name in vars(module)]

@@ -246,10 +246,11 @@ def test_the_manual_lists_each_kind_once():
     assert sorted(re.findall(r"^\| `(.*?)` \|", tables, re.MULTILINE)) == sorted(KINDS)
 
 
-def test_a_host_with_an_outdated_copy_reports_no_missing_candidates():
+def test_a_host_with_an_outdated_copy_reports_no_missing_candidates(site):
     report = {"group": "g", "node": "a", "members": [], "vacant_elections": [{"name": "leader", "vacant": 100.0}]}
     assert [problem.kind for problem in find_problems(facts_in(report))] == ["no candidate"]
-    assert [problem.kind for problem in find_problems(facts_in(report | {"quorum_ok": False}))] == ["quorum"]
+    health = caller_of(site.group.leader()).view.group_facts(1) | {"leader": None, "assessment": None}
+    assert [problem.kind for problem in find_problems(facts_in(report | {"health": health}))] == ["quorum"]
 
 
 def test_missing_facts_are_declared_for_every_kind():

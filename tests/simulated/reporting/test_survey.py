@@ -152,7 +152,7 @@ def test_the_survey_adds_few_messages_to_an_idle_group(members):
 
 
 def test_a_removed_member_that_never_answered_is_forgotten(monkeypatch):
-    monkeypatch.setattr(Survey, "on_request", lambda *arguments: None)  # as in 0.6.0
+    monkeypatch.setattr(Survey, "on_request", lambda *arguments: None)
     with coord.testing.Group(virtual=True) as group:
         site = Surveyed(group)
         removed, kept = site.followers

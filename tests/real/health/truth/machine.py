@@ -50,13 +50,9 @@ def _resolve(host, *arguments, resolve=socket.getaddrinfo, **options):
 
 
 def shorten_thresholds():
-    import coord
+    from coord._reporting import monitor
+    from coord._reporting import work_problems as work
 
-    if Path(coord.__file__).with_name("_reporting").exists():
-        from coord._reporting import monitor
-        from coord._reporting import work_problems as work
-    else:  # 0.6.0
-        from coord._features.problems import monitor, work
     monitor.LASTING_SECONDS = 3.0
     monitor._WORK_SECONDS = monitor._WORK_SECONDS_MAX = 1.0
     work.LONG_WAIT_SECONDS = 5.0

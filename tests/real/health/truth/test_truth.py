@@ -4,7 +4,7 @@ The tools are `coord status`, the status page, `coord_problem`, the log, `coord 
 `/readyz`.
 
 If a tool claims that a host can be stopped, the drill kills the first such host and waits for a write. The thresholds
-for lasting problems are shortened. The full suite also checks that `judge` finds the wrong answers of 0.6.0.
+for lasting problems are shortened.
 
 Groups with members need root and iproute2. This command prints every tool's answer for one fault:
 
@@ -18,9 +18,8 @@ import time
 import pytest
 
 from real.health.truth.faults import FAULTS
-from real.health.truth.judge import FALSE, REPORTED, SILENT, approvals, judge
+from real.health.truth.judge import FALSE, REPORTED, approvals, judge
 from real.health.truth.observations import CALLS, WINDOW, observe, survives_without, truths
-from support import releases
 from support.checkout import ROOT
 from support.slow import slow
 from support.waiting import LONG_WAIT, until
@@ -85,10 +84,10 @@ def settled_verdict(group, fault, expected):
     return verdicts[-1] if verdicts[-1] == verdicts[-2] else "unsettled", reasons, answers
 
 
-def drill(name, package, expected):
+def drill(name, expected):
     """Inject a fault into a new group, and return the verdict and its reasons."""
     fault = FAULTS[name]
-    with fault.group(package) as group:
+    with fault.group(ROOT) as group:
         deploy(group)
         fault.inject(group)
         verdict, reasons, answers = settled_verdict(group, fault, expected)
@@ -103,24 +102,5 @@ def drill(name, package, expected):
 
 @pytest.mark.parametrize("name", [*IN_CI, *slow(*(name for name in FAULTS if name not in IN_CI))])
 def test_tools_agree_with_real_calls(name):
-    verdict, reasons = drill(name, ROOT, FAULTS[name].verdict)
+    verdict, reasons = drill(name, FAULTS[name].verdict)
     assert verdict == FAULTS[name].verdict, reasons
-
-
-#: What 0.6.0 gets wrong: the verdict while all hosts run, and a part of the reasons.
-OLD_ERRORS = {
-    "leader-link-cut": (FALSE, "status on c lists 'quorum' as critical, but writes succeed"),
-    "inbound-port-blocked": (FALSE, "/elected on c is 503, but the host leads and writes"),
-    "etcd-full": (FALSE, "doctor on b finds nothing critical"),
-    "follower-link-cut": (SILENT, "ok-to-stop on a approves an outage"),
-    "majority-lost": (FALSE, "which run and are reachable"),
-    "crash-loop": (SILENT, "status on "),
-}
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("name", OLD_ERRORS)
-def test_judge_finds_the_errors_of_an_earlier_release(name, tmp_path_factory):
-    verdict, reason = OLD_ERRORS[name]
-    package = releases.unpack(releases.RELEASE_0_6, tmp_path_factory.getbasetemp())
-    assert reason in drill(name, package, verdict)[1]

@@ -228,6 +228,7 @@ class Lock:
     def acquire(self, blocking: bool = True, timeout: float | timedelta | None = misuse.NO_TIMEOUT) -> Hold | None:
         """Acquire the lock. Returns None if it was not granted in time; the request is then withdrawn.
 
+        blocking: whether to wait. A duration in its place, as in `acquire(0.5)`, raises TypeError.
         timeout: the limit for the whole call in seconds, which applies even if the group hangs. -1 waits forever, and
             None uses `default_timeout`. With `blocking=False` or a timeout of 0, the call tries once without queueing,
             and raises Unavailable if the group does not respond within `default_timeout`.

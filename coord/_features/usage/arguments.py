@@ -19,6 +19,15 @@ class _AddressError(ConfigurationError, TypeError):
     """An object was formatted into a name. Commands report it like any other invalid name."""
 
 
+def check_blocking(lock: str, blocking: object) -> None:
+    """Raise TypeError if `acquire` has been passed a timeout as `blocking`, with which it would wait forever."""
+    if blocking and (blocking != 1 or isinstance(blocking, float)):
+        raise TypeError(
+            f"acquire({blocking!r}) is invalid, because its first parameter is `blocking`. Lock {lock!r} was not "
+            f"requested. Pass timeout={blocking!r}."
+        )
+
+
 def check_name(name: object, kind: str, max_bytes: int, *, is_stored: bool = False) -> str:
     """Return `name` as a plain str. Raises TypeError or ConfigurationError if it is invalid, empty or too long.
 

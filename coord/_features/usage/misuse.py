@@ -12,6 +12,7 @@ from contextvars import ContextVar
 from inspect import isgenerator
 from typing import Any, TypeVar
 
+from coord._features.usage.arguments import check_blocking
 from coord._logs.logs import Log
 from coord._logs.warn_once import WarnOnce
 from coord._platform.green_threads import is_gevent_patched
@@ -95,10 +96,8 @@ def check_acquire(lock: str, handle_timeout: float | None, blocking: object, tim
     """Check the arguments of `acquire`, and return its timeout."""
     if timeout is not NO_TIMEOUT:
         return timeout
-    if blocking and (blocking != 1 or isinstance(blocking, float)):
-        message = "acquire(%r) waits forever for lock %r, because its first parameter is `blocking`. Pass timeout=%r."
-        warn("blocking", message, blocking, lock, blocking)
-    elif blocking and handle_timeout != -1:
+    check_blocking(lock, blocking)
+    if blocking and handle_timeout != -1:
         warn(
             "handle timeout",
             "acquire() waits forever for lock %r, because lock(timeout=...) applies only to `with`. Call "

@@ -179,9 +179,21 @@ async def async_handle_timeout(here, wrong):
     await here.lock("x", timeout=60 if wrong else -1).acquire()
 
 
-@mistake("Pass timeout=0.5")
+@refused("Pass timeout=0.5")
 def positional_timeout(here, wrong):
-    here.lock("x").acquire(0.5 if wrong else 1)
+    assert here.lock("x").acquire(0.5 if wrong else 1)
+    assert not here.lock("x").acquire(0)
+
+
+@refused("Pass timeout=5")
+async def async_positional_timeout(here, wrong):
+    assert await here.lock("x").acquire(5 if wrong else True)
+    assert not await here.lock("x").acquire(False)
+
+
+@refused("Pass timeout=1.0")
+def positional_timeout_that_equals_true(here, wrong):
+    assert here.lock("x", shared=True).acquire(1.0 if wrong else 1)
 
 
 @refused("object's address")

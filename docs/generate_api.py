@@ -77,7 +77,7 @@ SECTIONS = [
     (
         "Plugins",
         "Guides: [frameworks](../guides/frameworks.md) and [integrations](../guides/integrations.md).",
-        "contrib.asgi.Middleware contrib.asgi.lifespan contrib.asgi.with_lifespan contrib.wsgi.serve "
+        "contrib.asgi.Middleware contrib.wsgi.serve "
         "contrib.flask.Coord contrib.django.get_wsgi_application contrib.django.get_asgi_application "
         "contrib.celery.serve contrib.celery.LeaderScheduler "
         "contrib.dashboard.asgi contrib.dashboard.wsgi contrib.flask.dashboard",

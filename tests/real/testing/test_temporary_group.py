@@ -148,21 +148,19 @@ def test():
     run(*PYTEST, test=test, shop=SHOP.partition("here.config")[0])
 
 
-def test_a_lifespan_runs_its_work_in_the_temporary_group(run, directory):
+def test_a_lifespan_that_is_set_to_serve_runs_its_work_in_the_temporary_group(run, directory):
     test = """
-import asyncio, types
-from coord.contrib.asgi import lifespan
+import asyncio
+from coord.contrib.asgi import Middleware
+from real.contrib.serving.lifespans import TEST_CLIENT, run_lifespan
 from shop import here, leads
 
-async def serve():
-    async with lifespan(here)(types.SimpleNamespace()):
-        assert await asyncio.to_thread(leads.wait, 60)
-
 def test():
-    asyncio.run(serve())
+    run_lifespan(Middleware(lambda *arguments: asyncio.sleep(0), here), TEST_CLIENT, lambda: leads.wait(60))
+    assert leads.is_set()
 """
     shop = SHOP.replace('here.config["imported"] = True', "")
-    assert "RuntimeWarning" not in run(*PYTEST, test=test, shop=shop)
+    assert "RuntimeWarning" not in run(*PYTEST, test=test, shop=shop, COORD_SERVE="1")
     assert not (directory / "real").exists()
 
 

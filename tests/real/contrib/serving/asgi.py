@@ -3,6 +3,6 @@
 from starlette.applications import Starlette
 
 from coord.contrib import asgi
-from real.contrib.serving.application import PLUGINS, here
+from real.contrib.serving.application import here
 
-app = asgi.Middleware(Starlette(), here) if PLUGINS else asgi.with_lifespan(Starlette(), here)
+app = asgi.Middleware(Starlette(), here)

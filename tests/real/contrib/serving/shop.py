@@ -77,14 +77,14 @@ def fastapi():
 def quart():
     from quart import Quart
 
-    from coord.contrib.asgi import with_lifespan
+    from coord.contrib.asgi import Middleware
 
     app = Quart(__name__)
     app.before_serving(migrate)
     app.after_serving(lambda: note("step", "closed"))
     app.get("/")(lambda: "0")
     here.on_leader(lead_async)
-    return with_lifespan(app, here)
+    return Middleware(app, here)
 
 
 def __getattr__(name):

@@ -15,12 +15,10 @@ from coord._features.calls.caller import caller_of
 from coord._process import frameworks
 from coord.contrib import asgi
 from real.contrib.serving.declarations import declare
+from real.contrib.serving.lifespans import TEST_CLIENT, run_lifespan
 from support.waiting import until
 
 pytestmark = pytest.mark.newest
-
-SERVER = {"type": "lifespan", "asgi": {"version": "3.0"}}
-TEST_CLIENT = {"type": "lifespan"}
 
 
 @pytest.fixture
@@ -29,23 +27,6 @@ def here(directory, monkeypatch):
     here = coord.from_env(data_dir=directory / "data", registry=None)
     yield here
     here.stop()
-
-
-def run_lifespan(app, scope=SERVER, meanwhile=lambda: None):
-    """Act as a server, and return the application's responses."""
-    pending = ["startup"]
-    sent = []
-
-    async def receive():
-        if not pending:
-            await asyncio.to_thread(meanwhile)
-        return {"type": f"lifespan.{pending.pop() if pending else 'shutdown'}"}
-
-    async def send(event):
-        sent.append(event["type"].removeprefix("lifespan."))
-
-    asyncio.run(app(dict(scope), receive, send))
-    return sent
 
 
 def scripted(script):
@@ -88,15 +69,14 @@ def test_an_exception_during_the_startup_reaches_the_server_and_starts_no_work(h
     assert caller_of(here).serving.awaits_request
 
 
-@pytest.mark.parametrize("wrap", [asgi.Middleware, asgi.with_lifespan])
-def test_the_startup_completes_without_the_group(here, directory, monkeypatch, wrap):
-    monkeypatch.setattr(asgi, "_CONNECT_SECONDS", 0.1)
+def test_the_startup_completes_without_the_group(here, directory):
     address = f"ipc://{directory}/member"
     client = coord.from_env(endpoints=address, registry=None)
     ran = declare(client)
+    app = asgi.Middleware(Starlette(), client)
     member = coord.Node(bind=address, registry=None)
     try:
-        sent = run_lifespan(wrap(Starlette(), client), meanwhile=lambda: (member.start(), until(lambda: len(ran) == 3)))
+        sent = run_lifespan(app, meanwhile=lambda: (member.start(), until(lambda: len(ran) == 3)))
     finally:
         member.stop()
     assert sent == ["startup.complete", "shutdown.complete"]
@@ -107,9 +87,8 @@ def test_only_the_outermost_plugin_starts_and_stops_the_work(here):
 
     @asynccontextmanager
     async def lifespan(app):
-        async with asgi.lifespan(here)(app):
-            assert serving.decision().reason == "the application is starting"
-            yield
+        assert serving.decision().reason == "the application is starting"
+        yield
         here.config["closed"] = True
 
     app = asgi.Middleware(asgi.Middleware(Starlette(lifespan=lifespan), here), here)
@@ -143,7 +122,16 @@ def test_under_pytest_the_work_runs_only_in_an_in_memory_group(here, directory, 
     assert not (directory / "data").exists()
 
 
-def test_the_lifespan_plugin_warns_a_test_that_runs_real_work(here, monkeypatch):
-    monkeypatch.setattr(frameworks, "is_pytest", True)
-    with pytest.warns(RuntimeWarning, match="in the real group"):
-        run_lifespan(Starlette(lifespan=asgi.lifespan(here)), TEST_CLIENT)
+def test_a_coordinator_that_cannot_start_is_reported_and_the_server_runs(here, directory, caplog):
+    (directory / "data").touch()
+    app = asgi.Middleware(Starlette(), here)
+    sent = run_lifespan(app, meanwhile=lambda: until(lambda: str(directory / "data") in caplog.text))
+    assert sent == ["startup.complete", "shutdown.complete"]
+
+
+def test_a_coordinator_that_cannot_be_reopened_fails_the_startup(here, monkeypatch):
+    def reopen():
+        raise coord.Unavailable("The previous stop has not completed.")
+
+    monkeypatch.setattr(caller_of(here).lifecycle, "reopen", reopen)
+    assert run_lifespan(asgi.Middleware(Starlette(), here)) == ["startup.failed"]

@@ -22,19 +22,18 @@ def with_flask(here, declare):
     app.test_client().get("/")
 
 
-def with_fastapi(here, declare, plugin="middleware"):
+def with_fastapi(here, declare, has_events=True):
     fastapi = pytest.importorskip("fastapi")
     asgi = pytest.importorskip("coord.contrib.asgi")
-    app = fastapi.FastAPI(lifespan=asgi.lifespan(here) if plugin == "lifespan" else None)
-    if plugin != "lifespan":
-        app.add_middleware(asgi.Middleware, here=here)
+    app = fastapi.FastAPI()
+    app.add_middleware(asgi.Middleware, here=here)
     router = fastapi.APIRouter()
     declare(router.get("/"))
     mounted = fastapi.FastAPI()
     mounted.include_router(router)
     app.mount("/shop", mounted)
     client = pytest.importorskip("fastapi.testclient").TestClient(app)
-    if plugin == "no events":
+    if not has_events:
         with suppress(TypeError):
             client.get("/shop/")
         client.get("/shop/")
@@ -44,7 +43,7 @@ def with_fastapi(here, declare, plugin="middleware"):
 
 
 def without_lifespan_events(here, declare):
-    with_fastapi(here, declare, "no events")
+    with_fastapi(here, declare, has_events=False)
 
 
 def with_quart(here, declare):
@@ -52,10 +51,6 @@ def with_quart(here, declare):
     app.asgi_app = pytest.importorskip("coord.contrib.asgi").Middleware(app.asgi_app, here)
     declare(app.get("/"))
     asyncio.run(app.test_client().get("/missing"))
-
-
-def with_lifespan(here, declare):
-    with_fastapi(here, declare, "lifespan")
 
 
 def with_celery(here, declare):
@@ -67,7 +62,7 @@ def with_celery(here, declare):
 @pytest.mark.parametrize(
     ("start", "is_async"),
     [
-        *((start, False) for start in (with_flask, with_fastapi, with_lifespan, without_lifespan_events, with_celery)),
+        *((start, False) for start in (with_flask, with_fastapi, without_lifespan_events, with_celery)),
         *((start, True) for start in (with_fastapi, with_quart)),
     ],
 )

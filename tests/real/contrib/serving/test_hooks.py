@@ -10,7 +10,6 @@ import pytest
 import coord
 import coord.aio
 from coord._features.calls.caller import caller_of
-from coord.contrib.asgi import with_lifespan
 from coord.testing import Group
 
 pytestmark = pytest.mark.newest
@@ -65,17 +64,3 @@ def test_entering_a_watch_waits_for_the_existing_keys(directory):
                 assert seen == ["a", "b", "c"]
 
     asyncio.run(main())
-
-
-def test_a_coordinator_that_cannot_start_fails_the_lifespan(directory):
-    (directory / "file").touch()
-    app, sent = with_lifespan(None, coord.aio.open(data_dir=directory / "file", registry=None)), []
-
-    async def receive():
-        return {"type": "lifespan.startup"}
-
-    async def send(message):
-        sent.append(message["type"])
-
-    asyncio.run(app({"type": "lifespan"}, receive, send))
-    assert sent == ["lifespan.startup.failed"]

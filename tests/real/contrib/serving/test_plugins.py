@@ -9,6 +9,7 @@ import re
 import sys
 import weakref
 from contextlib import asynccontextmanager
+from functools import partial
 
 import pytest
 
@@ -22,6 +23,7 @@ from coord._process import frameworks
 from coord._process.coordinators import serving
 from coord.contrib import asgi, wsgi
 from real.contrib.serving.declarations import declare
+from real.contrib.serving.lifespans import SERVER, run_lifespan
 from support.ports import free_port
 from support.server import Server
 from support.server_options import UWSGI, checked
@@ -44,7 +46,7 @@ def outside_pytest(monkeypatch):
     monkeypatch.setattr(frameworks, "is_pytest", False)
 
 
-@pytest.mark.parametrize("plugin", [wsgi.serve, asgi.lifespan])
+@pytest.mark.parametrize("plugin", [wsgi.serve, partial(asgi.Middleware, None)])
 def test_a_plugin_rejects_a_coordinator_that_cannot_restart(plugin):
     with pytest.raises(TypeError, match=r"Pass the result of coord\.from_env"):
         plugin(coord.Node(registry=None))
@@ -90,7 +92,7 @@ def test_the_application_loads_while_the_group_is_down(outside_pytest, directory
 
 
 @pytest.mark.parametrize("make", [coord.aio.from_env, coord.aio.open])
-def test_the_work_runs_inside_the_applications_lifespan_each_time(directory, make):
+def test_the_work_runs_inside_the_applications_lifespan_each_time(directory, outside_pytest, make):
     fastapi = pytest.importorskip("fastapi")
     here, steps = make(data_dir=directory, registry=None), []
 
@@ -110,20 +112,17 @@ def test_the_work_runs_inside_the_applications_lifespan_each_time(directory, mak
         finally:
             steps.append("finished")
 
-    app = fastapi.FastAPI(lifespan=asgi.lifespan(here, own))
-
-    async def main():
-        async with app.router.lifespan_context(app) as state:
-            assert state == {"state": 1}
-            await asyncio.to_thread(until, lambda: "elected" in steps)
-
+    app = fastapi.FastAPI(lifespan=own)
+    app.add_middleware(asgi.Middleware, here=here)
     for _ in range(2):
-        asyncio.run(main())
+        state = {}
+        run_lifespan(app, SERVER | {"state": state}, lambda: until(lambda: "elected" in steps))
+        assert state == {"state": 1}
         assert steps == ["startup", "elected", "finished", "shutdown"]
         steps.clear()
 
 
-def test_a_second_lifespan_serves_after_the_first_ended_during_the_start(here, monkeypatch):
+def test_a_second_lifespan_serves_after_the_first_ended_during_the_start(here, outside_pytest, monkeypatch):
     """A short test with a TestClient can end its lifespan before the coordinator has started."""
     starter, backend, steps = caller_of(here).lifecycle, backend_of(here), []
     begin_lifetime, forget_lifetime, reopen = backend.begin_lifetime, backend.forget_lifetime, starter.reopen
@@ -139,34 +138,25 @@ def test_a_second_lifespan_serves_after_the_first_ended_during_the_start(here, m
     monkeypatch.setattr("coord._process.stop_limits.ABORT_SECONDS", 0.0)  # the first stop gives up waiting
     monkeypatch.setattr(backend, "begin_lifetime", slow_begin)
     monkeypatch.setattr(backend, "forget_lifetime", lambda forked: (steps.append("reset"), forget_lifetime(forked)))
-    ran, lifespan = declare(here), asgi.lifespan(here)
-
-    async def main():
-        async with lifespan(None):
-            await asyncio.to_thread(until, lambda: "starting" in steps)
-        monkeypatch.setattr(starter, "reopen", lambda: (steps.append("reopening"), reopen()))
-        async with lifespan(None):
-            await asyncio.to_thread(until, lambda: len(ran) == 3)
-
-    asyncio.run(main())
+    ran, app = declare(here), asgi.Middleware(lambda *arguments: asyncio.sleep(0), here)
+    run_lifespan(app, meanwhile=lambda: until(lambda: "starting" in steps))
+    monkeypatch.setattr(starter, "reopen", lambda: (steps.append("reopening"), reopen()))
+    run_lifespan(app, meanwhile=lambda: until(lambda: len(ran) == 3))
     assert steps[:4] == ["starting", "reopening", "ended", "reset"]
 
 
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")
-def test_the_lifespan_keeps_the_event_handlers(here):
+def test_the_middleware_keeps_the_event_handlers(here):
     fastapi = pytest.importorskip("fastapi")
-    app, steps = fastapi.FastAPI(lifespan=asgi.lifespan(here)), []
+    app, steps = fastapi.FastAPI(), []
+    app.add_middleware(asgi.Middleware, here=here)
     app.on_event("startup")(lambda: steps.append("startup"))
 
     @app.on_event("shutdown")
     async def shutdown():
         steps.append("shutdown")
 
-    async def main():
-        async with app.router.lifespan_context(app):
-            steps.append("running")
-
-    asyncio.run(main())
+    run_lifespan(app, meanwhile=lambda: steps.append("running"))
     assert steps == ["startup", "running", "shutdown"]
 
 

@@ -1,16 +1,18 @@
 """A server that is still running its migration logs no warning about work that no process serves."""
 
+import os
 import subprocess
 import sys
 
 import pytest
 
+from support.checkout import search_path
 from support.slow import slow
 
 pytestmark = pytest.mark.newest
 
 SETUP = """
-import asyncio, time
+import time
 import coord, coord.contrib.asgi, coord.contrib.wsgi
 from coord._process.coordinators import serving
 
@@ -28,14 +30,13 @@ coord.contrib.wsgi.serve(here)
 migrate()
 """
 ASGI = """
-async def main():
-    class App:
-        on_startup = [migrate]
+from real.contrib.serving.lifespans import run_lifespan
 
-    async with coord.contrib.asgi.lifespan(here)(App):
-        pass
+async def app(scope, receive, send):
+    await receive()
+    migrate()
 
-asyncio.run(main())
+run_lifespan(coord.contrib.asgi.Middleware(app, here))
 """
 
 
@@ -43,6 +44,7 @@ asyncio.run(main())
 def test_a_slow_migration_is_not_unserved_work(tmp_path, startup):
     (tmp_path / "application.py").write_text(SETUP + startup)
     command = [sys.executable, "-c", "import application"]
-    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=120, check=False)
+    variables = os.environ | {"PYTHONPATH": search_path()}
+    done = subprocess.run(command, cwd=tmp_path, env=variables, capture_output=True, text=True, timeout=120)
     assert done.returncode == 0, done.stderr
     assert "declares this work" not in done.stderr

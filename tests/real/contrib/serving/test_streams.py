@@ -111,8 +111,7 @@ def test_native_channels_count_as_coroutine_functions(here):
     assert found == [True, True], "asgiref warns about other callables"
 
 
-@pytest.mark.parametrize("wrap", [asgi.Middleware, asgi.with_lifespan])
-def test_the_application_reaches_the_server_through_receive_and_send(here, wrap):
+def test_the_application_reaches_the_server_through_receive_and_send(here):
     class Connection:
         async def receive(self):
             return {"type": "http.request"}
@@ -131,7 +130,7 @@ def test_the_application_reaches_the_server_through_receive_and_send(here, wrap)
     sent = []
     connection = Connection()
     channels = (connection.receive, partial(reply, connection))
-    asyncio.run(wrap(app, here)({"type": "http"}, *channels))
+    asyncio.run(asgi.Middleware(app, here)({"type": "http"}, *channels))
     assert sent == [{"type": "http.request"}]
 
 

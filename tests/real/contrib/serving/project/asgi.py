@@ -9,10 +9,10 @@ if settings.PLUGINS:
 else:
     from django.core.asgi import get_asgi_application
 
-    from coord.contrib.asgi import with_lifespan
+    from coord.contrib.asgi import Middleware
 
     application = get_asgi_application()
 
     from real.contrib.serving.project.jobs import here
 
-    application = with_lifespan(application, here)
+    application = Middleware(application, here)

@@ -13,7 +13,7 @@ from support.checkout import ROOT
 COMMANDS = {
     "full": "all tests, including the slow ones, in parts of at most 30 minutes",
     "repeat": "the real tests that you changed, several times under CPU load",
-    "record-api": "adds the public API of a release to the record that later releases are checked against",
+    "record-api": "records the documented API of a release, which later changes are checked against",
     "record-programs": "records how the ordinary programs behave on a release, for the comparison with later changes",
     "conformance": "the public API on every entry point, with a matrix of the results",
     "macos": "tests without the facilities that macOS lacks",

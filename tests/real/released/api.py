@@ -1,4 +1,4 @@
-"""Adds the API of this checkout to stored/api.json, unless it breaks a program that was written for an earlier release.
+"""Replaces stored/api.json with the API of this checkout. Of the Python names, it keeps those that the manual shows.
 
 The record has the Python API, the command line, the variables, metrics, entry points, extras, fixtures and HTTP routes.
 Add any new module, variable, page or action to the lists in tests/real/released/api.py first. The checkout must be
@@ -33,22 +33,22 @@ import coord.contrib.dashboard
 import coord.contrib.flask
 import coord.metrics.http
 import coord.testing.plugin
-from real.released.comparison import broken, merged
+from real.released.comparison import broken
+from support.checkout import ROOT
 from support.command_line import environment, run
 from support.waiting import LONG_WAIT, MAX_WAIT
 
 RECORD = Path(__file__).resolve().parent / "stored/api.json"
+#: The recorded names that have been removed since. Each needs an upgrade step in the changelog.
+REMOVED = ["coord.SessionExpired", "coord.contrib.asgi.lifespan", "coord.contrib.asgi.with_lifespan"]
+#: The reference shows each public name of these packages with its package.
+PACKAGES = ["coord", "coord.aio", "coord.testing"]
 MODULES = [
-    "coord",
-    "coord.aio",
-    "coord.errors",
-    "coord.options",
-    "coord.testing",
+    *PACKAGES,
     "coord.contrib.celery",
     "coord.contrib.asgi",
     "coord.contrib.systemd",
     "coord.metrics.http",
-    "coord.transports.zeromq",
     "coord.contrib.dashboard",
     "coord.contrib.django",
     "coord.contrib.flask",
@@ -56,13 +56,9 @@ MODULES = [
 ]
 #: In these modules, only the documented names are public.
 PARTS = {
-    "coord.api.cluster": ["Cluster"],
     "coord.testing.history": ["GET", "PUT", "Found", "History"],
     "coord.testing.linearizability": ["check_config"],
-    "coord.contrib.tooz": ["CoordDriver"],
 }
-#: Undocumented names that only coord itself uses.
-INTERNAL = {"ErrorKind", "kind_of", "with_kind", "options_or_default"}
 #: The variables, pages and dashboard actions that are probed.
 VARIABLES = [
     "ADVERTISE",
@@ -133,8 +129,7 @@ def parameters(function):
 
 def describe_class(cls):
     members = {}
-    # The driver's inherited names depend on the version of tooz.
-    for name in vars(cls) if cls.__name__ == "CoordDriver" else dir(cls):
+    for name in dir(cls):
         value = inspect.getattr_static(cls, name)
         if isinstance(value, (staticmethod, classmethod)):
             value = getattr(cls, name)
@@ -148,13 +143,12 @@ def describe_module(path):
     module = import_module(path)
 
     def is_public(name, value):
-        is_error = inspect.isclass(value) and issubclass(value, Exception)
-        return not name.startswith("_") and (is_error or getattr(value, "__module__", None) == module.__name__)
+        return not name.startswith("_") and getattr(value, "__module__", None) == module.__name__
 
     listed = PARTS.get(path) or getattr(module, "__all__", None)
     found = {}
     for name in listed or [name for name, value in vars(module).items() if is_public(name, value)]:
-        if name in INTERNAL or not hasattr(module, name):
+        if not hasattr(module, name):
             continue
         value = getattr(module, name)
         if inspect.isclass(value):
@@ -308,25 +302,50 @@ def other_names():
     return found
 
 
-def check():
-    """Return the recorded API and the current API. Exit with a line for each incompatible change."""
+def describe():
     logging.disable(logging.WARNING)
     names = other_names()  # first, because it configures Django
     modules = {name: describe_module(name) for name in [*MODULES, *PARTS]}
-    current = {"modules": modules, "commands": commands(), "names": names}
-    recorded = json.loads(RECORD.read_bytes())
-    if changes := list(broken(recorded, current)):
-        sys.exit("\n".join(changes))
-    return recorded, current
+    return {"modules": modules, "commands": commands(), "names": names}
+
+
+def documented(modules):
+    """Return only the names of the modules, and the attributes of their classes, that occur in the manual."""
+    pages = [page for page in (ROOT / "docs").rglob("*.md") if page.parent.name != "internals"]
+    manual = "\n".join(page.read_text("utf-8") for page in [ROOT / "README.md", *pages])
+    words = set(re.findall(r"\w+", manual))
+
+    def is_shown(module, name):
+        return re.search(rf"{re.escape(module)}\.{name}\b", manual) if module in PACKAGES else name in words
+
+    def shown_parts(value):
+        if "class" not in value:
+            return value
+        return {
+            "class": {name: one for name, one in value["class"].items() if name in words or SPECIAL.fullmatch(name)}
+        }
+
+    return {
+        module: {name: shown_parts(value) for name, value in values.items() if is_shown(module, name)}
+        for module, values in modules.items()
+    }
+
+
+def check():
+    """Exit with a line for each incompatible change that is not listed in `REMOVED`, and for each stale entry there."""
+    changes = set(broken(json.loads(RECORD.read_bytes()), describe()))
+    accepted = {f"{name} is gone" for name in REMOVED}
+    problems = [*sorted(changes - accepted), *(f"REMOVED wrongly says that {line}" for line in accepted - changes)]
+    if problems:
+        sys.exit("\n".join(problems))
 
 
 def main():
     parser = argparse.ArgumentParser(prog="python tests record-api", description=__doc__)
     parser.add_argument("commit", help="the hash of the release's commit, which must be checked out")
     commit = parser.parse_args().commit
-    record = merged(*check())
-    if commit not in record["commits"]:
-        record["commits"].append(commit)
+    record = describe()
+    record |= {"modules": documented(record["modules"]), "commit": commit}
     RECORD.write_text(json.dumps(record, separators=(",", ":"), sort_keys=True), "utf-8")
     print(f"Recorded the API of {commit} in {RECORD}.")
 

@@ -1,4 +1,4 @@
-"""Compares and merges two descriptions of the API. New names, flags and optional parameters are compatible."""
+"""Compares two descriptions of the API. New names, flags and optional parameters are compatible."""
 
 
 def broken(old, new):
@@ -56,14 +56,3 @@ def broken_calls(where, before, now):
     for name, kind, optional in now:
         if name not in known and not optional and not kind.startswith("VAR"):
             yield f"{where}: new parameter {name} has no default"
-
-
-def merged(old, new):
-    """Return the union of two compatible descriptions. The parameters of `new` come first."""
-    if isinstance(old, dict) and isinstance(new, dict):
-        return {**old, **{key: merged(old[key], value) if key in old else value for key, value in new.items()}}
-    if not isinstance(old, list) or not isinstance(new, list):
-        return old if isinstance(old, list) else new
-    if all(isinstance(item, str) for item in old + new):
-        return sorted({*old, *new})
-    return new + [parameter for parameter in old if parameter[0] not in {name for name, _, _ in new}]

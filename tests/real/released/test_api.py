@@ -1,4 +1,4 @@
-"""Programs that were written for any release find every name, parameter, flag and route that they may use."""
+"""Programs that were written for the previous release find every name, parameter, flag and route that they may use."""
 
 import subprocess
 import sys
@@ -11,9 +11,9 @@ from support.command_line import environment
 from support.waiting import LONG_WAIT
 
 
-@pytest.mark.skipif(sys.version_info < (3, 11), reason="platform: tooz and the recorded `add_note` need Python 3.11")
+@pytest.mark.skipif(sys.version_info < (3, 11), reason="platform: the record may have inherited names of Python 3.11")
 def test_the_recorded_api_still_exists(tmp_path):
-    if missing := [name for name in ("celery", "django", "flask", "tooz") if not find_spec(name)]:
+    if missing := [name for name in ("celery", "django", "flask") if not find_spec(name)]:
         pytest.skip(f"needs {', '.join(missing)}")
     # The check configures Django, so it needs its own process.
     command = [sys.executable, "-Wignore", "-c", "from real.released.api import check; check()"]

@@ -308,7 +308,7 @@ class WorkerHealth(ClientHealth):
             self._started()
             view = self._view()
             if view.local_member() == self._host().member and (
-                reason := view.query("readiness", timeout=PROBE_SECONDS, optional=True).value
+                reason := view.query("readiness", timeout=PROBE_SECONDS).value
             ):
                 return str(reason)
         except CoordError as error:
@@ -350,8 +350,8 @@ def why_not_ready(replica: Replica) -> str:
     return f"the member's state is {age:.0f} s old" if age < float("inf") else "the member is catching up"
 
 
-def _why_stuck(facts: GroupFacts | None) -> str:
-    return why_no_commit(facts) if facts is not None and cannot_commit(facts) else ""
+def _why_stuck(facts: GroupFacts) -> str:
+    return why_no_commit(facts) if cannot_commit(facts) else ""
 
 
 def _freshness(listing: Listing | None, problem: str) -> dict[str, Any]:

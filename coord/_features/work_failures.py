@@ -1,7 +1,7 @@
 """Stores the last failure of each election and shard set in the config map, for the dashboard and `coord status`.
 
 Only a failure is written, so healthy work costs nothing. Readers infer a recovery from the absence of a newer failure.
-That also holds if the successor runs an older release, or if the work was removed. No retry delay depends on a record.
+That also holds if the work was removed. No retry delay depends on a record.
 """
 
 from __future__ import annotations

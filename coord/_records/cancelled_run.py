@@ -10,7 +10,7 @@ from coord._consensus.machine.values import decode_value
 from coord._records.stored_values import text_in
 from coord.errors import UnstorableValue
 
-#: The prefix of one ephemeral key for each run. Releases up to 0.9.0 do not read it.
+#: The prefix of one ephemeral key for each run.
 CANCELLED_RUNS = "coord/once-cancelled/"
 
 

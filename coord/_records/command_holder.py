@@ -1,8 +1,7 @@
 """Marks the lock requests of `coord` commands, whose owner often has the name of a member.
 
 The request for a lock names its command in its value, because the session may be the member's own. The value of an
-election belongs to the application, so there only the owner string of a command's own session has a mark. Releases up
-to 0.8.0 store both marks, and ignore them.
+election belongs to the application, so there only the owner string of a command's own session has a mark.
 """
 
 from __future__ import annotations

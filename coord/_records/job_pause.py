@@ -1,7 +1,7 @@
 """Reads and formats the config keys that record the last pause of a job. `coord._features.jobs.operations` writes them.
 
-A timed pause ends when its key expires, so no machine compares its own clock with the writer's. To a worker of 0.3.0,
-it looks like a pause without an end. A second key keeps the pause on record afterwards.
+A timed pause ends when its key expires, so no machine compares its own clock with the writer's. A second key keeps
+the pause on record afterwards.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from coord._records.names import MARKER, set_of
 from coord._records.stored_values import number_in, text_in
 
 #: The keys are under the job's retry delays, so that they need no new permission and count towards the quota for jobs.
-#: They are one level deeper, because earlier releases delete unknown retry delays. That is also where the job NAME/!
+#: They are one level deeper, so that they are not mistaken for retry delays. That is also where the job NAME/!
 #: has its retry delays, but an encoded period key never contains "!".
 _LEVEL = f"{MARKER}/"
 _PAUSED = f"{_LEVEL}paused!"
@@ -42,7 +42,7 @@ class Pause(NamedTuple):
         return not (self.resumed_by or self.has_expired) and (self.until is None or now < self.until)
 
     def as_json(self) -> dict[str, Any]:
-        """Return the fields that commands and the dashboard report, and that 0.3.0 stores."""
+        """Return the fields that commands and the dashboard report, which a pause's keys also store."""
         who = {"name": self.name, "by": self.by, "reason": self.reason}
         return {**who, "since": self.since, "until": self.ends, "resumed_by": self.resumed_by}
 

@@ -67,7 +67,7 @@ def read_schedule(path: str, value: object) -> StoredSchedule | None:
     when, tz, due, renewed = (value.get(field, "") for field in ("when", "tz", "next", "renewed"))
     following = value["following"] if _is_number(value.get("following")) else math.inf
     if name and (_is_text(when) or _is_number(when)) and _is_text(tz) and _is_number(due) and _is_number(renewed):
-        # Workers of 0.3.0 advance `next` and leave `start` behind.
+        # In a timetable that 0.3.0 stored, `next` has advanced without `start`.
         delay = min(max(value["start"], due), following) - due if _is_number(value.get("start")) else 0.0
         grace = value["grace"] if _is_number(value.get("grace")) and value.get("first") != due else math.inf
         return StoredSchedule(name, when, tz, due, renewed, following, path.removeprefix(SCHEDULES), delay, grace)

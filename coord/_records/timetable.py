@@ -29,7 +29,7 @@ SCHEDULES = "coord/schedule/"
 #: Each process that runs schedules has ephemeral keys under this prefix: see `serving_key`. Their values list the keys
 #: of its schedules, without the prefix SCHEDULES.
 SERVING = "coord/serving/"
-#: Readers of 0.3.0 cut an owner's name at "~", so they attribute all of its keys to the same worker.
+#: Separates the owner from the page number in such a key.
 _PAGE_MARK = "~+"
 
 _DAY_MINUTES = 24 * 60

@@ -38,7 +38,7 @@ class WorkFailure(NamedTuple):
     retries: dict[str, float]
     #: For how many seconds the work must run to count as recovered. A crashing loop also runs between its crashes.
     probation: float
-    #: The exception went to the caller of `run` or `lead`, which may handle it. Releases up to 0.8.0 ignore this field.
+    #: The exception went to the caller of `run` or `lead`, which may handle it.
     raised: bool = False
 
     @property

@@ -10,7 +10,7 @@ file of Celery's `PersistentScheduler`, with the same rules for new, changed and
 each task before it sends the task, so no task is sent twice, but one may be lost if the leader dies between the steps.
 
 Each entry has a key `celery-beat/APP/ENTRY` with the value `[last_run_at, total_run_count, timezone, enable_utc]`.
-Older releases read and write only the first two items.
+An entry that an earlier release stored may have only the first two items.
 """
 
 from __future__ import annotations

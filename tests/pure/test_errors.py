@@ -22,7 +22,6 @@ TREE: dict[str, tuple[type[BaseException], ...]] = {
     "StaleToken": (),
     "NotHeld": (RuntimeError,),
     "AlreadyHeld": (RuntimeError,),
-    "SessionExpired": (),
     "QuotaExceeded": (),
     "QueueFull": (),
     "Compacted": (),
@@ -43,7 +42,7 @@ TREE: dict[str, tuple[type[BaseException], ...]] = {
 GROUPS = {
     "RetryableError": "Unavailable LockTimeout QueueFull TooStale",
     "CheckRequiredError": "OutcomeUnknown Conflict Compacted TransactionAborted HeuristicMixed",
-    "OwnershipError": "LockLost LeadershipLost StaleToken SessionExpired",
+    "OwnershipError": "LockLost LeadershipLost StaleToken",
 }
 
 

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import time
 
-from coord.wire.timetable import Timetable  # workers of earlier releases also import this module
-
 from coord._features.jobs.plan import next_fields
+from coord._records.timetable import Timetable
 
 #: Seconds. No due time of this period falls into a test.
 LONG_PERIOD = 10_000_000

@@ -99,7 +99,6 @@ def entry_of(key: str, record: KeyRecord, now: int = 0) -> Entry:
 
 
 def _comparison_failed(key: str, state: str, entry: Entry | None) -> CoordError:
-    # The CLI of release 0.6.0 recognizes this conflict by the first two words of the message.
     message = f"comparison failed: {key!r} is {state}; nothing was changed"
     return with_kind(ErrorKind.COMPARISON_FAILED, Conflict(message, entry=entry, key=key))
 

@@ -42,7 +42,7 @@ from coord._client.view import (
 )
 from coord._client.watches import Watch
 from coord._consensus.machine.cluster_clock import NANOSECONDS
-from coord._consensus.machine.commands import FIRST_VERSION, KEY_BYTES_MAX
+from coord._consensus.machine.commands import KEY_BYTES_MAX
 from coord._consensus.machine.config_store import ConfigStore
 from coord._consensus.machine.lock_table import HoldRecord, Waiting
 from coord._consensus.machine.records import KeyRecord
@@ -489,10 +489,10 @@ class RemoteView(ConsensusView):
     # -- two-phase commit
 
     def pins(self, name: str) -> Sequence[tuple[str, int, bool]]:
-        return tuple(self.query("pins", name, optional=True).value or ())
+        return tuple(self.query("pins", name).value)
 
     def stem(self, session: int, timeout: float) -> tuple[str | None, int]:
-        stem, version = self.query("stem", session, timeout=timeout, optional=True).value or (None, FIRST_VERSION)
+        stem, version = self.query("stem", session, timeout=timeout).value
         return stem, version
 
     def transaction(self, id: str, timeout: float) -> Row:
@@ -521,8 +521,8 @@ class RemoteView(ConsensusView):
 
         try:
             arguments = ticket, kind, key, value, number
-            reply = self.query("register", *arguments, deadline=deadline, once=kind in WRITES, optional=True)
-            answer = reply.value if reply.status == OK else None  # an older member rejects unknown operations
+            reply = self.query("register", *arguments, deadline=deadline, once=kind in WRITES)
+            answer = reply.value if reply.status == OK else None  # the member refuses invalid arguments
         except OutcomeUnknown:
             return None, later
         except Unavailable:
@@ -571,10 +571,9 @@ class RemoteView(ConsensusView):
                 return HandshakeFailed(*timeout_error(unsent, seconds, why, leader).args, leader=leader)
         return timeout_error(unsent, seconds, why, leader)
 
-    def group_facts(self, timeout: float) -> GroupFacts | None:
-        """Return the attached member's facts, or None if its release does not have them."""
-        answer = self.query("health", timeout=timeout, optional=True)
-        facts: GroupFacts | None = json.loads(answer.value) if answer.status == OK else None
+    def group_facts(self, timeout: float) -> GroupFacts:
+        """Return the attached member's facts."""
+        facts: GroupFacts = json.loads(self.query("health", timeout=timeout).value)
         return facts
 
     def why_no_answer(self) -> str:
@@ -667,15 +666,12 @@ class RemoteReader:
             return self._record_read(mirror.copy.keys(prefix), mirror)
         return [key for key, _ in self._range(prefix, values=False)[1]]
 
-    def job_records(self, prefix: str, selection: str) -> list[tuple[str, KeyRecord]] | None:
-        """Return the result of the "job_records" query, or None if the member does not support it."""
+    def job_records(self, prefix: str, selection: str) -> list[tuple[str, KeyRecord]]:
+        """Return the result of the "job_records" query."""
         found: list[tuple[str, KeyRecord]] = []
         has_more = is_valid_key_text(prefix)
         while has_more:
-            answer = self._query("job_records", prefix, selection, found[-1][0] if found else "", optional=True)
-            if answer.status != OK:
-                return None
-            has_more, rows = answer.value
+            has_more, rows = self._query("job_records", prefix, selection, found[-1][0] if found else "").value
             found += [(row[0], record_of(row)) for row in rows]
         self._view.caches.doubt()
         return found

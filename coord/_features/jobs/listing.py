@@ -229,7 +229,7 @@ def overview_of(store: JobSource, name: str | None, runs: dict[str, JobRuns]) ->
     stored = [one for item in items if (one := read_schedule(*item)) is not None and _is_selected(one.name, name)]
     try:
         pauses, serving = pauses_of(store, name), [value for _, value in store.items(SERVING)]
-    except store.errors as error:  # a permission that earlier releases did not need
+    except store.errors as error:  # a client's key may lack the permission for these prefixes
         store.warn(f"Paused and replaced schedules may be shown as overdue: {error}")
         pauses, serving = [], []
     if name is not None and any(one.name != name for one in stored):
@@ -242,8 +242,5 @@ def overview_of(store: JobSource, name: str | None, runs: dict[str, JobRuns]) ->
 
 
 def serving_workers(store: JobSource, without: str = "") -> dict[str, list[str]]:
-    """Return the live workers that serve each schedule, by job name, except the session owner `without`.
-
-    Workers of 0.2.0 do not announce their schedules.
-    """
+    """Return the live workers that serve each schedule, by job name, except the session owner `without`."""
     return workers_in(item for item in store.items(SERVING) if serving_owner(item[0]) != without)

@@ -536,7 +536,7 @@ class JobRecord:
     began: float
     ended: float | None
     error: str
-    #: When the job last succeeded, and its unsuccessful runs since then. Older releases write neither.
+    #: When the job last succeeded, and its unsuccessful runs since then. Old records have neither.
     last_success: float | None = None
     failures: int | None = None
 

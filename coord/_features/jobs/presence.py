@@ -308,8 +308,7 @@ class _Page(NamedTuple):
 
 
 def _page_value(page: list[str], penalties: Mapping[str, int | None]) -> list[Any]:
-    # Readers of 0.3.0 skip items that are not strings. Those of 0.4.0 read only `declined`, and so do not wait for a
-    # worker with a penalty.
+    # Readers of 0.10.0 take the places from `declined`, and match `penalties` to them.
     declined = {place: penalties[one] for place, one in enumerate(page) if penalties[one] != NO_PENALTY}
     details: dict[str, object] = {"declined": list(declined)}
     if any(declined.values()):

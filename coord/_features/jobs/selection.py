@@ -22,11 +22,11 @@ class SortingReader(Protocol):
 
 
 def select_records(config: ConfigReader, prefix: str, selection: str) -> list[tuple[str, KeyRecord]]:
-    """Return the selected records, sorted by key. etcd and members of 0.5.0 or earlier may return all records."""
+    """Return the selected records, sorted by key. etcd may return all records."""
     if isinstance(config, ConfigStore):
         return [(key, record) for key in SELECTIONS[selection](config, prefix) if (record := config.get(key))]
-    if isinstance(config, RemoteReader) and (found := config.job_records(prefix, selection)) is not None:
-        return found
+    if isinstance(config, RemoteReader):
+        return config.job_records(prefix, selection)
     if selection == RECENT and prefix != RECORDS and isinstance(config, SortingReader):
         with suppress(QuotaExceeded):
             found = config.last_written(prefix, RECENT_MAX)

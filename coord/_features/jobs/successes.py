@@ -1,8 +1,8 @@
 """Finds the latest due time of a schedule whose run succeeded, although the record of that run may have expired.
 
 Each run's record inherits that due time from the previous run, in the field `last_due`. A backfill does not precede the
-next run, so its success is stored in a config key of its own. Workers of 0.3.0 write neither, but they do advance the
-timetable's key after each success.
+next run, so its success is stored in a config key of its own. Data of 0.3.0 has neither, but its timetable's key
+was advanced after each success.
 """
 
 from __future__ import annotations

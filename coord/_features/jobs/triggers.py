@@ -49,7 +49,7 @@ def trigger(
         if store.clock() >= started_at + min(seconds, _ANNOUNCE_SECONDS):
             raise CoordError(
                 f"Job {shown_job(name)} was not run, because no live worker declares it as a schedule. Start a worker "
-                "that serves it. Workers of coord 0.2.0 cannot be asked, and a `once` job runs only when it is called."
+                "that serves it. A `once` job runs only when it is called."
             )
         store.sleep(_POLL_SECONDS)
     request = trigger_fields(by, due, again)

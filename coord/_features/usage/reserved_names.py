@@ -1,6 +1,6 @@
 """Warns about an application's name that coord would mistake for one of its own.
 
-Such a name is not rejected, because earlier releases accepted it.
+Such a name is not rejected, because an error would lock users out of the data that is stored under it.
 """
 
 from __future__ import annotations

@@ -16,7 +16,7 @@ def samples() -> dict[str, object]:
     holder = coord.Holder(*_values(coord.Holder))
     waiter = coord.WaiterInfo(*_values(coord.WaiterInfo))
     clients = {"worker-*": f"{coord.Keys('23' * 32).public.hex()} read=a/ write=b/"}
-    found = {
+    return {
         "Entry": entry,
         "Event": coord.Event("put", "k", 1, 7),
         "Member": member,
@@ -28,16 +28,12 @@ def samples() -> dict[str, object]:
         "Keys": coord.Keys("17" * 32, members={"a": coord.Keys("17" * 32).public.hex()}, clients=clients),
         "Conflict": coord.Conflict("k is at revision 7", entry=entry),
         "Unavailable": coord.Unavailable("no leader", leader="a"),
+        "JobRun": coord.JobRun("ran", "today", 5),
+        "RegisterEntry": coord.RegisterEntry("v", 3),
+        "TransactionStatus": coord.TransactionStatus("id", "committed", "a", 1.5, pending=("db@1",)),
+        "Xid": coord.Xid(*coord.Xid._fields),
+        "TransactionAborted": coord.TransactionAborted("deadlock", True),
     }
-    if hasattr(coord, "JobRun"):
-        found |= {
-            "JobRun": coord.JobRun("ran", "today", 5),
-            "RegisterEntry": coord.RegisterEntry("v", 3),
-            "TransactionStatus": coord.TransactionStatus("id", "committed", "a", 1.5, pending=("db@1",)),
-            "Xid": coord.Xid(*coord.Xid._fields),
-            "TransactionAborted": coord.TransactionAborted("deadlock", True),
-        }
-    return found
 
 
 def _values(cls: type) -> list[str]:

@@ -1,4 +1,4 @@
-"""Pickles of every release load with their values, and new pickles use only public names."""
+"""Pickles of every release since 0.3.0 load with their values, and new pickles use only public names."""
 
 from __future__ import annotations
 

@@ -7,7 +7,6 @@ import pytest
 
 import coord
 from coord._consensus.security.keys import generate
-from coord._member.clients import queries
 from support.command_line import run
 from support.node_group import STEADY
 from support.ports import free_addresses
@@ -41,13 +40,10 @@ def test_a_command_warns_only_about_an_unmarked_job(node, address, tmp_path, fla
     assert (done.returncode, done.stderr.count("coord job cancel")) == (0, warnings), done.stderr
 
 
-@pytest.mark.parametrize("is_old", [False, True])
-def test_end_session_warns_unless_the_member_is_old(node, address, tmp_path, monkeypatch, caplog, is_old):
-    if is_old:
-        monkeypatch.delitem(queries._ANSWERS, "sessions")
+def test_end_session_warns_about_an_unmarked_job(node, address, tmp_path, caplog):
     node.lock("once:job").acquire()
     (holder,) = node.lock("once:job").describe().holders
     keys = coord.Keys.load(tmp_path / "client", tmp_path / "allowed")
     with coord.connect([address], keys=keys, options=STEADY, registry=None) as client:
         client.cluster.end_session(holder.session)
-    assert caplog.text.count("coord job cancel") == (0 if is_old else 1)
+    assert caplog.text.count("coord job cancel") == 1

@@ -12,7 +12,7 @@ import pytest
 
 import coord
 from coord.cli import commands
-from support.checkout import ROOT, search_path
+from support.checkout import search_path
 
 PROGRAMS = Path(__file__).with_name("programs")
 
@@ -174,33 +174,3 @@ def test_a_command_loads_the_member_only_if_it_may_run_one(command, loads_member
 def test_an_application_that_is_named_like_the_command_gets_the_public_names():
     script = "import sys; sys.argv[0] = 'bin/coord'; from coord import *; print(Lock.__module__, open.__module__)"
     assert run(script) == "coord coord._entry_points.opening\n"
-
-
-OLD_PATHS = """
-import importlib, sys, coord
-assert coord.api.cluster.Cluster is coord.Cluster
-from coord.storage.memory import MemoryDisk
-from coord.wire import version
-for path in sys.argv[1:]:
-    try:
-        importlib.import_module(path)
-    except ImportError as error:
-        print(error)
-modules = {module for name, module in sys.modules.items() if name.startswith("coord.")}
-assert len({module.__file__ for module in modules}) == len(modules), "a module was loaded twice"
-"""
-
-
-def test_every_module_of_0_2_0_can_be_imported():
-    listing = ["git", "ls-tree", "-r", "--name-only", "ede198c5", "coord", "transports", "metrics"]
-    files = subprocess.run(listing, cwd=ROOT, capture_output=True, text=True).stdout.split()
-    if not files:
-        pytest.skip("this checkout has no git history")
-    paths = [
-        "coord." + file.removeprefix("coord/").removesuffix(".py").removesuffix("/__init__").replace("/", ".")
-        for file in files
-        if file.endswith(".py") and not file.startswith(("coord/__", "coord/contrib/"))
-    ]
-    # These held only protocols and a helper class, which no public API offered.
-    deleted = ["coord.member.clients.context", "coord.member.context", "coord.transports.resolver"]
-    assert run(OLD_PATHS, *paths).splitlines() == [f"No module named {path!r}" for path in deleted]

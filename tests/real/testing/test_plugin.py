@@ -119,7 +119,6 @@ MAY_BE_REWRITTEN = {
     "coord",
     "coord._platform",
     "coord._platform.assert_rewriting",
-    "coord._platform.old_paths",
     "coord.testing",
     "coord.testing.autoload",
     "coord.testing.plugin",

@@ -5,10 +5,9 @@ from __future__ import annotations
 import asyncio
 import subprocess
 import sys
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 
 import asyncpg
-import psycopg2.pool
 import psycopg_pool
 import pytest
 from sqlalchemy import Column, Integer, MetaData, NullPool, Table, create_engine
@@ -56,16 +55,6 @@ def test_psycopg(postgres):
         assert pools._psycopg_pool_of(connection) is pool
         with hidden(type(connection), "_pool"):
             check_pool_without_private_name(pool, connection, lambda: pool.getconn(0.01))
-
-
-def test_psycopg2(postgres):
-    pool = psycopg2.pool.ThreadedConnectionPool(1, 1, dsn(postgres.port))
-    with closing(pool.getconn()) as connection, relies_on("AbstractConnectionPool._rused", pools._has_lent):
-        assert pools._has_lent(pool, connection)
-        with hidden(type(pool), "_rused"):
-            check_pool_without_private_name(pool, connection, lambda: pool.getconn(None))
-        pool.putconn(connection)
-        assert not pools._has_lent(pool, connection)
 
 
 def test_asyncpg(postgres):

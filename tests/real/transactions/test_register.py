@@ -2,13 +2,8 @@
 
 from __future__ import annotations
 
-import gc
-import sys
 import threading
-import weakref
 from contextlib import closing, contextmanager
-from functools import cache, partial
-from types import ModuleType, SimpleNamespace
 
 import psycopg2.pool
 import psycopg_pool
@@ -16,7 +11,6 @@ import pytest
 import sqlalchemy
 
 import coord
-from coord._features.transactions import pools
 from coord._features.transactions.participants.adapt import adapt
 from coord._features.transactions.resource import Resource
 from coord.testing.participants import HookedParticipant
@@ -71,76 +65,24 @@ def test_a_psycopg_pool_gets_its_connections_back(here, postgres, key, connect_o
         assert pool.get_stats()["connections_num"] == 1
 
 
-@pytest.mark.parametrize("connect_of", [lambda pool: pool.getconn, lambda pool: lambda: pool.getconn()])
-def test_a_psycopg2_pool_gets_its_connections_back(here, postgres, key, connect_of):
+def test_a_psycopg2_pool_gets_its_connections_back(here, postgres, key):
     pool = psycopg2.pool.ThreadedConnectionPool(2, 2, dsn(postgres.port))
     try:
-        recover_with(here, postgres.port, key, connect_of(pool))
+        recover_with(here, postgres.port, key, pool.getconn)
         until(lambda: [connection.closed for connection in pool._pool] == [0, 0], "both connections in the pool")
     finally:
         pool.closeall()
 
 
-@pytest.fixture
-def shop(postgres, monkeypatch):
-    """An application's module `shop.db`, which has a psycopg2 pool of one connection."""
-    module = ModuleType("shop.db")
-    module.pool = psycopg2.pool.ThreadedConnectionPool(1, 1, dsn(postgres.port))
-    monkeypatch.setitem(sys.modules, "shop", ModuleType("shop"))
-    monkeypatch.setitem(sys.modules, "shop.db", module)
-    yield module
-    module.pool.closeall()
-
-
-def assert_reuses_its_connection(connect):
-    resource = Resource("one", connect, None)
-    with resource.connection() as first:
-        pass
-    with resource.connection() as second:
-        assert second is first
-
-
-@pytest.mark.parametrize(
-    "source",
-    [
-        "def connect(): return pool.getconn()",
-        "def connect(): return db.pool.getconn()",
-        "def connect(): return (lambda: pool.getconn())()",
-        "def connect(): from shop.db import pool as p; return p.getconn()\ndel pool, db",
-        "def connect(): from .db import pool as p; return p.getconn()\ndel pool, db",
-        "def connect(p=pool): return p.getconn()",
-        "def connect(*, p=ref(pool)): return p().getconn()",
-        "connect = partial(lambda app: app.pools['one'].getconn(), App(pools={'one': pool}))",
-        "get = cache([pool].pop)\ndef connect(): return get().getconn()",
-        "class Connect:\n def __call__(self): return pool.getconn()\nconnect = Connect()",
-        "rows = [[] for _ in range(250_000)]\ndef connect(): return rows and db.pool.getconn()",
-    ],
-)
-def test_a_psycopg2_pool_is_found_behind_a_wrapper(shop, source):
-    names = {"__name__": "shop.views", "__package__": "shop", "db": shop, "pool": shop.pool}
-    names.update(partial=partial, cache=cache, App=SimpleNamespace, ref=weakref.ref)
-    exec(source, names)
-    assert_reuses_its_connection(names["connect"])
-
-
-def test_a_psycopg2_pool_is_found_after_gc_freeze(shop):
-    gc.freeze()
-    try:
-        assert_reuses_its_connection(lambda: shop.pool.getconn())
-    finally:
-        gc.unfreeze()
-
-
-def test_a_dedicated_connection_is_closed_even_if_a_pool_is_reachable(shop, postgres):
-    with Resource("one", lambda: shop.pool and psycopg2.connect(dsn(postgres.port)), None).connection() as connection:
+def test_a_dedicated_connection_is_closed(postgres):
+    with Resource("one", lambda: psycopg2.connect(dsn(postgres.port)), None).connection() as connection:
         pass
     assert connection.closed
 
 
-def test_a_psycopg2_pool_that_cannot_be_found_is_reported(postgres, monkeypatch):
+def test_a_psycopg2_pool_behind_a_wrapper_is_reported(postgres):
     pool = psycopg2.pool.ThreadedConnectionPool(0, 1, dsn(postgres.port))
     resource = Resource("one", lambda: pool.getconn(), None)
-    monkeypatch.setattr(pools, "_OBJECTS_MAX", 1)
     try:
         with resource.connection():
             pass

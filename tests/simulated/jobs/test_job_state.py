@@ -75,7 +75,8 @@ def test_a_removal_spares_a_run_that_starts_after_its_checks(single, monkeypatch
     job = single["a"].once("job", key="monday")(lambda: None)
     job()
     tuesday = single["a"].once("job", key="tuesday")(lambda: None)
-    monkeypatch.setattr(operations, "_older_workers", lambda *_: tuesday())
+    find_job = operations.find_job
+    monkeypatch.setattr(operations, "find_job", lambda *arguments: (find_job(*arguments), tuesday())[0])
     with pytest.raises(coord.CoordError, match="still in use"):
         operations.remove(store(single), "job")
     assert single["a"].config["coord/once-newest/job"] == "tuesday" and tuesday.run().outcome == "done"
@@ -86,7 +87,7 @@ def test_a_timed_pause_lasts_its_duration_whatever_the_writers_clock_shows(site,
     site.declare(10, on="a")
     site.set_clock("b", error)
     operations.pause(store(site, "b"), "job", "me", 32, "")
-    # Workers of 0.3.0 compare `until` with their own clock.
+    # A worker would compare `until` with its own clock.
     assert site["b"].config[pause_path("job")]["until"] is None
     site.set_clock("b", 0)
     site.run_until(NOON + 31)

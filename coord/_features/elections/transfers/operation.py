@@ -82,7 +82,7 @@ def transfer(store: JobStore, lookup: Lookup, name: str, to: str | None, seconds
     if result.state == WITHDRAWN:
         raise NoAnswer(
             f"{subject} did not respond in time. The request was withdrawn, and nothing was changed. The leader may be "
-            f"frozen, run coord 0.5.0 or older, or lack the permission write={TRANSFERS}. Stop that process instead."
+            f"frozen, or lack the permission write={TRANSFERS}. Stop that process instead."
         )
     # The commands of one host share an owner, so only the request id distinguishes the successor from the old leader.
     is_reelected = result.owner == leader["owner"] and result.request != chosen["request"]
@@ -145,7 +145,4 @@ def _progress(lookup: Lookup, name: str, old: LeaderRow) -> str:
         return "It has no leader now. Check that its candidates are running."
     if leader["token"] == old["token"]:
         return f"The work of {shown(old['owner'])} has not stopped yet. The transfer continues when it does."
-    return (
-        f"{shown(leader['owner'])} was elected, but has not confirmed that. It may be dead or frozen, or run coord "
-        "0.5.0 or older."
-    )
+    return f"{shown(leader['owner'])} was elected, but has not confirmed that. It may be dead or frozen."

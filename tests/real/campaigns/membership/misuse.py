@@ -369,7 +369,7 @@ def found_again(directory: Path) -> list[list[str]]:
                 return "" if said.startswith("OutcomeUnknown") else said or "ok"
 
             said = harness.until(refused, "a client of the first group gets a definite response")
-            assert said.startswith(("IdentityError", "Unavailable", "SessionExpired")), said
+            assert said.startswith(("IdentityError", "Unavailable")), said
             rows.append(["a client of the first group writes", said, "", ""])
             one = harness.others(harness.leads())[0]
             harness.kill(one)

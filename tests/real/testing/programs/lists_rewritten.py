@@ -2,22 +2,14 @@
 
 import json
 import sys
-from importlib import import_module
 from pathlib import Path
 
 import coord_checks
 import pytest
 
-import coord.aio
-import coord.testing.group
-
 
 def test_a_fixture(coord_node):
     coord_node.config["k"] = 1
-
-
-def test_an_old_path():
-    assert import_module("coord.api.lock").Lock is coord.Lock
 
 
 def test_the_users_assertions_show_their_values():

@@ -2,5 +2,5 @@
 
 `connection.selection` chooses the group. Each request then runs one of `coord._backends.control.operations`. For a
 member on this machine, the operation runs in that member, behind its control socket, which needs no CURVE key.
-Otherwise, `connection.in_process` runs it on a thread of the command, on a client or on a stopped member's files.
+Otherwise, `connection.in_process` calls it in the command's process, on a client or on a stopped member's files.
 """

@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
+import math
 import os
 import random
-import socket
 import threading
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, suppress
 from dataclasses import replace
+from functools import partial
+from typing import Any
 
 from coord._backends.client import ClientBackend, process_name
 from coord._backends.control.client import ControlClient
 from coord._backends.control.held_locks import CommandHolds
-from coord._backends.control.protocol import BadControlFrame, ConnectionClosed, FrameReader
+from coord._backends.control.operations import OPERATIONS
+from coord._backends.control.protocol import ITEM, BadControlFrame, ConnectionClosed, FrameReader, as_received
 from coord._backends.control.requests import ControlRequest
-from coord._backends.control.server import answer_next
+from coord._backends.control.server import answer
 from coord._backends.settings import Settings
 from coord._backends.store_backend import Role, StoreBackend
 from coord._client.loop import Loop
@@ -24,8 +27,9 @@ from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._entry_points.client import Client
 from coord._features.calls.caller import caller_of
 from coord._features.coordinator import Coordinator, backend_of, set_backend
+from coord._platform.clock import clock
 from coord._platform.sockets import socket_pair
-from coord._platform.threads import join
+from coord._platform.threads import Cancellation, Cancelled, Waitable, join
 from coord.options import Options
 
 #: Seconds allowed for finding a member.
@@ -89,42 +93,81 @@ def start_within_limit(make: Callable[[Options], Client], timeout: float | None,
     return make(replace(options, session_ttl=limit)).start(seconds)
 
 
+class _Deadline(Cancellation):
+    """Cancels an operation that is still waiting, as a quiet watch is, after `seconds`. None means no limit."""
+
+    def __init__(self, seconds: float | None) -> None:
+        super().__init__()
+        self._at = math.inf if seconds is None else clock() + seconds
+
+    def check(self) -> None:
+        if clock() >= self._at:
+            raise Cancelled
+
+    def wait(self, waits: Waitable, predicate: Callable[[], bool], seconds: float | None) -> object:
+        left = max(0.0, self._at - clock())
+        if not (result := super().wait(waits, predicate, left if seconds is None else min(seconds, left))):
+            self.check()
+        return result
+
+
 class InProcessConnection(ControlClient):
-    """A control connection that a thread of this process serves. It needs no socket file."""
+    """Calls the operations directly, on the caller's thread. Only `begin`, which must not block, starts a thread."""
 
     peer = "the group"
 
     def __init__(self, node: Coordinator, holds: CommandHolds | None = None) -> None:
         self.node = node
-        self._owns_node = False
-        self._holds = holds or CommandHolds(caller_of(node), None, os.getpid())
-        self._reader = FrameReader()
-        self._socket, theirs = socket_pair()
-        self._thread = threading.Thread(target=self._serve, args=(theirs,), name="coord-control-request", daemon=True)
-        self._thread.start()
+        holds = holds or CommandHolds(caller_of(node), None, os.getpid())
+        self._context = ControlRequest(node, caller_of(node), holds, None, False, dict, None)
+        self._on_close = ExitStack()
 
     @classmethod
     def owning(cls, client: Client) -> InProcessConnection:
         """Return a connection that stops the running `client` when it is closed."""
         connection = cls(client)
-        connection._owns_node = True
+        connection._on_close.callback(client.stop)
         return connection
 
     def another(self) -> InProcessConnection:
-        return InProcessConnection(self.node, self._holds)
+        return InProcessConnection(self.node, self._context.holds)
 
-    def _serve(self, connection: socket.socket) -> None:
-        request = ControlRequest(self.node, caller_of(self.node), self._holds, None, False, dict, connection)
-        with connection, suppress(ConnectionClosed, BadControlFrame, OSError):
-            while True:
-                answer_next(request)
+    def _request(
+        self, operation: str, arguments: dict[str, Any], reply_timeout: float | None
+    ) -> Iterator[tuple[str, Any]]:
+        deadline, called = _Deadline(reply_timeout), OPERATIONS[operation]
+        with self._translate_errors():
+            # The copies give commands and operations the same types and limits as with a member.
+            responses = called.run(self._context, as_received(arguments))
+            try:
+                with called.reporting_errors(self._context):
+                    while response := deadline.run(partial(next, responses, None)):
+                        if response[0] == ITEM:
+                            deadline.check()
+                        yield as_received(response)
+            except Cancelled:
+                raise self.timeout_error() from None
+
+    def begin(self, operation: str, **arguments: Any) -> None:
+        """Start a hold or a status query. Its responses arrive on a socket, which the command polls with others."""
+        with self._translate_errors():
+            arguments = as_received(arguments)
+        self._socket, theirs = socket_pair()
+        self._socket.setblocking(False)
+        self._reader = FrameReader()
+
+        def serve() -> None:
+            with theirs, suppress(ConnectionClosed, BadControlFrame, OSError):
+                answer(self._context._replace(connection=theirs), OPERATIONS[operation], arguments)
+
+        thread = threading.Thread(target=serve, name="coord-control-request", daemon=True)
+        thread.start()
+        self._on_close.callback(join, thread, _END_SECONDS)
+        self._on_close.callback(self._socket.close)
 
     def answer_delay(self) -> float:
         loop = caller_of(self.node).running_loop()
         return max(0.0, loop.engine.requests.doubtful_until - loop.clock())
 
     def close(self) -> None:
-        super().close()
-        join(self._thread, _END_SECONDS)
-        if self._owns_node:
-            self.node.stop()
+        self._on_close.close()

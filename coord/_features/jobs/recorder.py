@@ -76,16 +76,12 @@ class RunRecorder:
         cut_off.on_start(start.update)
         return RAN
 
-    def end(
-        self, failure: rules.Failure | None, now: float, revision: int | None = None, extra: rules.Update | None = None
-    ) -> None:
-        """Record that the run ended at the time `now`. Needs the job's lock, and is idempotent without `revision`.
+    def end(self, failure: rules.Failure | None, now: float, extra: rules.Update | None = None) -> None:
+        """Record that the run ended at the time `now`. Needs the job's lock, and is idempotent.
 
         `extra` is committed in the same transaction.
         """
         update = rules.end(self._period, self._store.read, self.record, failure, now)
-        if revision is not None:
-            update.revisions[self._period.path] = revision
         if extra is not None:
             update = update._replace(revisions=update.revisions | extra.revisions, puts=update.puts + extra.puts)
         try:
@@ -94,7 +90,7 @@ class RunRecorder:
             newest = NEWEST + self._period.name
             if conflict.key != newest or self._store.read(newest, True)[1] == update.revisions[newest]:
                 raise
-            self.end(failure, now, revision, extra)  # a parallel run has started another period
+            self.end(failure, now, extra)  # a parallel run has started another period
 
     def _check(self) -> rules.Check:
         return rules.check(self._period, self._store.read, self._store.now(), self._key_use)

@@ -141,7 +141,7 @@ def unchecked_lines(status: Mapping[str, Any]) -> list[str]:
 
 
 def election_lines(status: Mapping[str, Any]) -> list[str]:
-    """Return an empty line and the table. Return no lines if there is no election, or an older member omits them."""
+    """Return an empty line and the table. Return no lines if there is no election, or if none could be read."""
     failures = {one["election"]: one for one in status.get("failures", ())}
     rows = [_election_row(election, failures.get(election["name"])) for election in status.get("elections", ())]
     if not rows:

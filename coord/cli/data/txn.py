@@ -90,5 +90,5 @@ def _print(args: argparse.Namespace, status: dict[str, Any]) -> None:
     for name, text in {"owner": owner, "waits for": _awaited(status), **held}.items():
         if text:
             print(f"{name}: {printable(text)}")
-    if status.get("foreign") and status["state"] == "no longer known":  # older members omit the key
+    if status["foreign"] and status["state"] == "no longer known":
         print(_FOREIGN)

@@ -596,7 +596,7 @@ def check_software(setup: MemberSetup) -> Finding:
 
 def check_versions(setup: MemberSetup) -> Finding | None:
     """Check the protocol versions. Returns None unless a running member reports them."""
-    if setup.reported is None or "speaks" not in setup.reported:
+    if setup.reported is None:
         return None
     cluster_version, max_versions = (
         setup.reported["protocol"],

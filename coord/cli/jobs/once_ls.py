@@ -64,7 +64,7 @@ def _read_runs(store: ControlStore, name: str | None) -> dict[str, JobRuns]:
         return runs_of(store, name, whole=True)
     except CommandError as error:
         _raise_unless_refused(error)
-        # Earlier releases needed no permission for the jobs' locks. Assume that every lock is held.
+        # The client may have permission to read only the job records. Assume that every lock is held.
         jobs = {}
         holder = JobHolder("", 0, 0, 0.0, 0)
         for job, records in records_of(store, name, whole=True).items():
@@ -79,7 +79,6 @@ def _read_overview(store: ControlStore, name: str | None, jobs: dict[str, JobRun
         return overview_of(store, name, jobs)
     except CommandError as error:
         _raise_unless_refused(error)
-        # The client may have permission to read only the job records.
         complain(f"Schedules are not listed, because {SCHEDULES} cannot be read: {error}")
         return Overview([], [], [], {})
 

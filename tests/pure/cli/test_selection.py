@@ -23,7 +23,7 @@ HEALTHY = {"has_joined": True, "is_spare": False, "is_outdated": False, "lacks_m
         (None, False),
         (CommandError("timed out"), False),
     ],
-    ids=["healthy", "behind", "partitioned", "joining", "spare", "older release", "no answer"],
+    ids=["healthy", "behind", "partitioned", "joining", "spare", "no facts", "no answer"],
 )
 def test_a_read_warns_about_outdated_data(facts, warns, capsys):
     client = mock.Mock(spec=ControlClient)

@@ -358,7 +358,7 @@ def storage_on(disk: MemoryDisk) -> DiskStorage:
 
 #: One sample of each message on a node's control socket.
 CONTROL: dict[str, list[Any]] = {
-    "request": [protocol.VERSION, "get", {"key": "é", "linearizable": True, "timeout": 2.5}],
+    "request": [int(protocol.VERSION), "get", {"key": "é", "linearizable": True, "timeout": 2.5}],
     "item": [protocol.ITEM, {"key": "é", "value": [1, None]}],
     "done": [protocol.DONE, 7],
     "error": [protocol.ERROR, 2, "no such key"],

@@ -183,9 +183,6 @@ class ScriptedNode:
             self._connection.settimeout(MAX_WAIT)
             with suppress(ConnectionClosed):
                 version, operation, arguments = receive_frame(self._connection)
-                if operation == "status":  # `run-if-leader` asks whether the member supports transfers
-                    send_frame(self._connection, [DONE, {}])
-                    version, operation, arguments = receive_frame(self._connection)
                 assert (version, operation) == (1, "hold")
                 return dict(arguments)
 

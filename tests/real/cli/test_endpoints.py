@@ -1,18 +1,21 @@
-"""Commands that reach their group over the network: outages, long listings, older members, and `doctor`."""
+"""Commands that reach their group over the network: outages, long listings, and `doctor`."""
 
 from __future__ import annotations
 
+import itertools
 import json
+import math
 import queue
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
 
-from coord._backends.control import held_locks
+from coord._backends.control import held_locks, operations
 from coord._backends.etcd.view import EtcdView
+from coord._client.watches import Event
 from coord._consensus.security.permissions import Permissions
-from coord._consensus.wire import version
 from coord._member.clients import queries
 from coord.cli.connection import in_process
 from coord.errors import Unavailable
@@ -91,13 +94,35 @@ def test_an_ended_session_on_etcd_keeps_its_locks_until_its_lease_expires(etcd):
     assert row in parsed("session", "ls", *etcd.flags)
 
 
-def test_a_client_lists_sessions_in_pages_and_only_with_protocol_6(members, monkeypatch):
+def test_a_client_lists_sessions_in_pages(members, monkeypatch):
     monkeypatch.setattr(queries, "PAGE_BYTES", 1)
     with members.here.lock("a"), members.connect("other").lock("b"):
         held = [(row["owner"], row["locks"]) for row in parsed("session", "ls", *members.flags) if row["locks"]]
     assert held == [("other", ["b"]), ("web", ["a"])]
-    monkeypatch.setitem(version.features, "session list", version.NEWEST + 1)
-    assert "needs a member" in error_line(2, "session", "ls", *members.flags)
+
+
+def test_a_command_runs_its_operations_on_its_own_thread(members, monkeypatch):
+    threads = []
+
+    def list_locks(*_):
+        threads.append(threading.current_thread())
+        return iter([])
+
+    monkeypatch.setattr(operations, "list_locks", list_locks)
+    assert parsed("lock", "ls", *members.flags) == []
+    assert threads == [threading.current_thread()]
+
+
+def test_the_timeout_of_a_quiet_watch_interrupts_its_wait(members, monkeypatch):
+    monkeypatch.setattr(operations, "_POLL_SECONDS", math.inf)
+    done = run("watch", "--changes-only", "--timeout", "0.2", *members.flags)
+    assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
+
+
+def test_the_timeout_ends_a_watch_that_never_waits(members, monkeypatch):
+    monkeypatch.setattr(operations, "_events", lambda *_: (Event("put", "k", 1, at) for at in itertools.count()))
+    done = run("watch", "--changes-only", "--timeout", "0.2", *members.flags)
+    assert (done.returncode, done.stderr) == (0, "")
 
 
 def test_listing_sessions_needs_read_access_to_all_keys():

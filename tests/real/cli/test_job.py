@@ -5,7 +5,7 @@ import threading
 import pytest
 
 import coord
-from coord._backends.control import held_locks, operations
+from coord._backends.control import held_locks
 from coord._features.calls.local_view import LocalView
 from support.command_line import Process, error_line, output, parsed, run
 from support.ports import free_addresses
@@ -30,11 +30,7 @@ def declare(here, function):
     until(lambda: here.config.keys("coord/schedule/") and here.config.keys("coord/serving/"))
 
 
-@pytest.mark.parametrize("is_older", [False, True])
-def test_attempts_are_listed_in_the_order_of_their_revisions(here, workdir, monkeypatch, is_older):
-    if is_older:
-        monkeypatch.delitem(operations.OPERATIONS, "entries")
-        monkeypatch.delitem(operations.OPERATIONS, "recent_records")
+def test_attempts_are_listed_in_the_order_of_their_revisions(here, workdir):
     for key, state, began in ("z", "done", 2e9), ("a", "failed", 1e9):
         here.config[f"coord/once/report/{key}"] = {"state": state, "began": began, "explicit": True}
     job = parsed("job", "show", "report", "-d", str(workdir))

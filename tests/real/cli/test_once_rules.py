@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 
 import coord
-from coord._backends.control import operations
 from coord._consensus.machine import commands
 from coord._consensus.raft.batch import encode_entry
 from coord._features.calls.caller import caller_of
@@ -33,12 +32,9 @@ def node(shared_workdir: Path, address: str) -> Iterator[coord.Node]:
         yield node
 
 
-@pytest.fixture(params=["member", "endpoints", "member without commit"])
+@pytest.fixture(params=["member", "endpoints"])
 def at(request: pytest.FixtureRequest, node: coord.Node, shared_workdir: Path, address: str) -> tuple[str, str]:
     """The arguments that select the node."""
-    if request.param == "member without commit":
-        for operation in ("commit", "job_start"):
-            request.getfixturevalue("monkeypatch").delitem(operations.OPERATIONS, operation)
     node.config.delete_prefix("coord/once")
     return ("--endpoints", address) if request.param == "endpoints" else ("-d", str(shared_workdir / "d"))
 
@@ -71,7 +67,6 @@ def test_a_long_backfill_is_recorded_although_the_current_period_was_called_mean
     assert node.config.entry("coord/once/report/2026-12").expires is None
 
 
-@pytest.mark.parametrize("at", ["member", "endpoints"], indirect=True)
 @pytest.mark.parametrize("moment", ["before the request", "before the commit"])
 def test_the_end_is_not_recorded_after_the_lock_was_lost(
     node: coord.Node, at: tuple[str, str], moment: str, monkeypatch: pytest.MonkeyPatch
@@ -95,17 +90,6 @@ def test_the_end_is_not_recorded_after_the_lock_was_lost(
     done = run("once", "run", name, "monday", *at, "--", "true")
     assert done.returncode == 1 and "could not be recorded" in done.stderr
     assert node.config.get(f"coord/once/{name}/monday", linearizable=True)["state"] == "running"
-
-
-@pytest.mark.parametrize("at", ["member without commit"], indirect=True)
-def test_an_older_member_does_not_overwrite_the_record_of_a_later_run(
-    node: coord.Node, at: tuple[str, str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    path = "coord/once/report/monday"
-    during_the_job(monkeypatch, lambda: node.config.put(path, {**node.config[path], "tries": 2}))
-    done = run("once", "run", "report", "monday", *at, "--", "true")
-    assert done.returncode == 1 and "another run of the job has started" in done.stderr
-    assert node.config[path]["state"] == "running"
 
 
 @pytest.mark.parametrize("at", ["member"], indirect=True)

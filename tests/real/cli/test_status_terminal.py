@@ -53,10 +53,8 @@ def first_words(lines: list[str]) -> list[str]:
     return [line.split()[0] for line in lines if line]
 
 
-@pytest.mark.parametrize("member", ["current", "older", "endpoints"])
-def test_the_application_comes_first(here, workdir, address, terminal: StartTerminal, monkeypatch, member) -> None:
-    if member == "older":
-        monkeypatch.delitem(operations.OPERATIONS, "worst_jobs")
+@pytest.mark.parametrize("member", ["local", "endpoints"])
+def test_the_application_comes_first(here, workdir, address, terminal: StartTerminal, member) -> None:
     record(here, ["report"], "failed")
     at = ("--endpoints", address) if member == "endpoints" else ("-d", str(workdir))
     lines = screen_of(terminal("status", *at))
@@ -93,17 +91,13 @@ def test_a_group_that_expects_more_voters_shows_raft(workdir, address, start_nod
     assert "NAME" in first_words(screen_of(terminal("status", *at)))
 
 
-def test_thousands_of_jobs_fill_ten_rows(here, workdir, terminal: StartTerminal, monkeypatch) -> None:
+def test_thousands_of_jobs_fill_ten_rows(here, workdir, terminal: StartTerminal) -> None:
     record(here, [f"job{number}" for number in range(2000)], "done")
     record(here, ["zebra"], "failed")
     lines = screen_of(terminal("status", "-d", str(workdir)))
     start = next(number for number, line in enumerate(lines) if line.startswith("JOB "))
     assert first_words(lines[start + 1 : start + 3]) == ["zebra", "nightly"]
     assert lines[start + 11] == "and 1992 more; `coord job ls` lists every job"
-
-    monkeypatch.delitem(operations.OPERATIONS, "worst_jobs")
-    lines = screen_of(terminal("status", "-d", str(workdir)))
-    assert first_words(lines) == ["failing:", "ELECTION", "mail", "The", "WORKER", "web", "group"]
 
 
 def test_watch_follows_the_jobs_and_reports_a_stop_on_a_small_screen(workdir, terminal: StartTerminal) -> None:

@@ -10,7 +10,6 @@ import time
 import pytest
 
 import coord
-from coord._backends.control import operations
 from coord._consensus.machine.gate import Gate
 from real.contrib.fixtures import directory  # noqa: F401
 from real.dashboard.viewer import Viewer, declare_failing_once, patient_actions  # noqa: F401
@@ -70,12 +69,6 @@ def check_elections(here, flags):
             standby.election("beat").volunteer()
             shows(r"^standby .* candidate in election 'beat'", "session", "ls")
             shows(rf"^{name} .* leads election 'beat'", "session", "ls")
-
-
-def test_an_older_member_is_not_asked_for_problems(directory, monkeypatch):
-    monkeypatch.delitem(operations.OPERATIONS, "problems")
-    with coord.open(data_dir=directory, options=STEADY):
-        assert "problems" not in parsed("status", "-d", str(directory))
 
 
 def test_the_job_list_shows_a_pending_retry(directory):

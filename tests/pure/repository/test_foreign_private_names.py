@@ -32,7 +32,7 @@ LISTED = {
         "_connections": "_connections",
         "_on_connect_isolation_level": "is_autocommit",
     },
-    "coord/_features/transactions/pools.py": {"_pool": "_psycopg_pool_of", "_rused": "_has_lent"},
+    "coord/_features/transactions/pools.py": {"_pool": "_psycopg_pool_of"},
     "coord/_process/exit_threads.py": {
         "_register_atexit": "before_executors_close",
         "_threads_wakeups": "_is_idle_executor",

@@ -93,7 +93,7 @@ class NodeCollector(Collector):
         newest = {(source.group, source.name): source for source in self._sources}
         for source in self._sources:
             if isinstance(source, SiblingSource):
-                newest.update({(one.group, one.name): one for one in source.siblings() if one.name != source.name})
+                newest.update({(one.group, one.name): one for one in source.siblings()})
         numbers: dict[str, dict[Key, float]] = defaultdict(dict)
         for (group, name), source in newest.items():
             try:

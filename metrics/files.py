@@ -1,9 +1,10 @@
-"""Shares metrics between the processes on a machine, using files in the data directory.
+"""Shares metrics between the processes on a machine, using files in the data directory or in a temporary one.
 
-Each process locks one `metrics-N` file and is its only writer. The file outlives the process, and the next process to
-lock it continues from its counts, so the number of files is the peak number of concurrent processes. `metrics-names`
-holds the name table. The files are never fsynced, and are valid only until the machine reboots. A machine crash could
-leave older values in them, which Prometheus would interpret as a counter reset followed by a large increase.
+Each process locks one `metrics-N` file and is its only writer. In a data directory, the file outlives the process, and
+the next process to lock it continues from its counts, so the number of files is the peak number of concurrent
+processes. `metrics-names` holds the name table. The files are never fsynced, and are valid only until the machine
+reboots. A machine crash could leave older values in them, which Prometheus would interpret as a counter reset followed
+by a large increase.
 
 They are not memory-mapped, because a full or stalled disk would then kill or freeze the whole application.
 """
@@ -14,6 +15,7 @@ import errno
 import itertools
 import os
 import struct
+import time
 import weakref
 import zlib
 from collections.abc import Callable, Iterator
@@ -28,6 +30,7 @@ from coord._platform.clock import clock
 from coord._platform.descriptors import Descriptors
 from coord._platform.files import NO_ATIME, NO_BLOCK, NO_FOLLOW, read_at, write_at
 from coord._platform.ownership import keep_owner
+from coord._platform.temporary import is_own_file, own_directory
 from coord.metrics.families import ELECTION
 from coord.metrics.names import OTHER, Table
 
@@ -39,6 +42,8 @@ _COPY_BYTES = 128 * 1024
 _CRC, _HEADER = struct.Struct("<I"), struct.Struct("<QI")
 #: The CRC also covers the format and the boot id, so copies of another format or boot are ignored.
 _FORMAT = b"coord metrics 1"
+#: A process that has not updated its metrics for this many seconds is dead or paused, so they are no longer exported.
+STALE_SECONDS = 10.0
 
 
 class MetricsDirectory:
@@ -48,19 +53,20 @@ class MetricsDirectory:
         self.path = path
         self._seed = zlib.crc32(_FORMAT + boot_id())
 
-    def claim(self) -> MetricsFile:
-        """Lock and return the first file that is not in use by another process."""
+    def claim(self, is_reusable: Callable[[MetricsFile], bool] = lambda file: True) -> MetricsFile:
+        """Lock and return the first file that is not in use by another process, and that `is_reusable` accepts."""
         for number in itertools.count():
             name = f"{_PREFIX}{number}"
             file = self._open(name, os.O_RDWR | os.O_CREAT)
             try:
-                file.lock()
-            except OSError as error:
+                with suppress(BlockingIOError):
+                    file.lock()
+                    if is_reusable(file):
+                        return file
+            except OSError:
                 file.close()
-                if not isinstance(error, BlockingIOError):
-                    raise
-            else:
-                return file
+                raise
+            file.close()
         raise AssertionError("unreachable")
 
     def files(self) -> Iterator[MetricsFile]:
@@ -120,6 +126,24 @@ class MetricsDirectory:
         return MetricsFile(os.path.join(self.path, name), flags, self._seed)
 
 
+class TemporaryMetricsDirectory(MetricsDirectory):
+    """The metrics files in a directory with a predictable name, which another user could have created."""
+
+    def _open(self, name: str, flags: int) -> MetricsFile:
+        file = MetricsFile(os.path.join(own_directory(self.path), name), flags, self._seed)
+        if not file.is_own():
+            file.close()
+            raise PermissionError(f"{file.path} is not a private file of this user")
+        return file
+
+
+def is_stale(path: str) -> bool:
+    """Return whether a file is missing, or has not been modified for `STALE_SECONDS`. May raise OSError."""
+    with suppress(FileNotFoundError):
+        return time.time() - os.stat(path).st_mtime > STALE_SECONDS
+    return True
+
+
 class ScrapeMark:
     """Shows the member that this process serves scrapes, until the object is dropped. May raise OSError.
 
@@ -172,6 +196,15 @@ class MetricsFile:
 
     def is_deleted(self) -> bool:
         return os.fstat(self._fd).st_nlink == 0
+
+    def is_at_path(self) -> bool:
+        """Return False if the file has been deleted, or if it or its directory has been moved."""
+        with suppress(FileNotFoundError):
+            return os.path.samestat(os.fstat(self._fd), os.stat(self.path))
+        return False
+
+    def is_own(self) -> bool:
+        return is_own_file(self._fd)
 
     def read(self) -> dict[Any, Any]:
         """Return the newer of the file's two copies of the data. Damaged copies are ignored.

@@ -26,7 +26,7 @@ from typing import Any
 
 from coord._platform import file_locks, files, forks
 from coord._platform.descriptors import Descriptors
-from coord.metrics.siblings import STALE_SECONDS
+from coord.metrics.files import STALE_SECONDS
 
 COUNTER_TYPES = ("counter", "histogram", "summary")
 #: If several processes run one node, a scrape uses the latest gauges. It tolerates the removal of a "live" file.

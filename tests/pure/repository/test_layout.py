@@ -75,7 +75,7 @@ WALL_CLOCK_USERS = {
     "coord/_member/metric_values.py": "when things happened, as Prometheus wants to know it",
     "coord/_reporting/state_report.py": "how long a schedule is overdue, shown to people",
     "metrics/multiprocess_files.py": "which process wrote last, as prometheus_client compares it, and a file's age",
-    "metrics/siblings.py": "the age of a file on this machine",
+    "metrics/files.py": "the age of a file on this machine",
     "coord/_features/jobs/records.py": "when a job began and ended, shown to people",
     "coord/_features/cluster.py": "when somebody began to lead, shown to people",
     "coord/_backends/etcd/locks.py": "when a lock was asked for and granted, shown to people",

@@ -5,7 +5,7 @@ import signal
 import sys
 import time
 import urllib.request
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
@@ -13,6 +13,8 @@ from prometheus_client import CollectorRegistry
 from prometheus_client.multiprocess import MultiProcessCollector
 
 import coord
+from coord.metrics.names import CAPS
+from coord.metrics.siblings import SiblingSource
 from support.exposition import Page, fetch
 from support.node_group import STEADY
 from support.ports import free_port
@@ -128,3 +130,26 @@ def test_sharing_warns_without_its_directory_and_resumes_after_a_cleanup(address
             temporary.mkdir()
             until(lambda: list(temporary.glob("coord-metrics-*/*")), "the worker's file")
             temporary.rename(tmp_path / cleanup)
+
+
+def test_the_successor_of_a_killed_worker_does_not_overwrite_its_last_counts(start, tmp_path):
+    def nodes():
+        return Page(fetch(f"http://127.0.0.1:{port}/metrics"), "none").nodes
+
+    port = free_port()
+    listener, victim = (start(COORD_METRICS=str(port), TMPDIR=str(tmp_path)) for _ in range(2))
+    until(lambda: nodes() == names(listener, victim), "both workers report", interval=0.1)
+    victim.kill()
+    age(tmp_path.glob("coord-metrics-*/*"), -3600)  # so that the file cannot expire
+    successor = start(COORD_METRICS=str(port), TMPDIR=str(tmp_path))
+    until(lambda: nodes() == names(listener, victim, successor), "all three report", interval=0.1)
+
+
+def test_a_sibling_shares_all_series_of_many_long_names(tmp_path, monkeypatch):
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    labels = [os.urandom(100).hex() for _ in range(sum(CAPS.values()))]
+    numbers = {(f"coord_family_{number}", label): 1.5 for label in labels for number in range(10)}
+    with closing(SiblingSource("group", "writer", numbers.copy, "port")) as writer:
+        writer.start()
+        (sibling,) = until(SiblingSource("group", "reader", dict, "port").siblings, "the writer's file")
+    assert sibling.numbers == numbers

@@ -9,32 +9,12 @@ import pytest
 
 from support.checkout import ROOT
 
-RELEASE_0_3 = "3cc4c0be"
 RELEASE_0_4 = "9e52bd75"
-RELEASE_0_5 = "c143d80a"
-RELEASE_0_6 = "5d46b456"
-RELEASE_0_7 = "d8cd1074"
-RELEASE_0_8 = "f04581b5"
-RELEASE_0_9 = "fdd63c73"
 RELEASE_0_10 = "ee65228b"
 #: The release before the changelog's first section, to which users must be able to roll back.
 PREVIOUS = RELEASE_0_10
 #: The newest protocol version of each release.
-RELEASES = {
-    "c4cdd0d": 1,
-    "ec146c5": 2,
-    "3cc4c0be": 4,
-    "9e52bd75": 5,
-    "c143d80a": 6,
-    "5d46b456": 6,
-    "d8cd1074": 6,
-    "19394dff": 6,
-    "f04581b5": 6,
-    "8ca85f89": 6,
-    "fdd63c73": 6,
-    "57eb961c": 6,
-    "ee65228b": 6,
-}
+RELEASES = {RELEASE_0_10: 6}
 
 
 def unpack(commit: str, parent: Path) -> Path:

@@ -14,8 +14,6 @@ from coord._client import watches
 from real.cli.deployments import DEPLOYMENTS, Group, Servers
 from support.command_line import error_line, output, parsed, run
 from support.node_group import STEADY
-from support.ports import free_addresses
-from support.releases import unpack
 
 VALUES = [None, True, 1, 1.0, -0.0, 2**64 - 1, "ü\r\n", b"\0\xff", {"$bytes": "AA=="}, {"z": [b""], "a": {}}]
 
@@ -262,16 +260,3 @@ def test_a_stopped_member_can_be_exported(workdir):
     with coord.Node(data_dir=workdir / "a", options=STEADY, registry=None) as node:
         node.config["k"] = 1
     assert json.loads(run("export", "-d", str(workdir / "a")).stdout) == {"k": 1}
-
-
-def test_a_member_of_the_previous_release(workdir, start_node, tmp_path_factory):
-    release = unpack("c143d80a", tmp_path_factory.getbasetemp())
-    at = "-d", str(workdir / "a")
-    address = next(free_addresses())
-    start_node(*at, "--name", "a", "--bind", address, "--peers", f"a={address}", PYTHONPATH=str(release))
-    assert "older release" in error_line(1, "export", *at)
-    assert "older release" in error_line(1, "import", "-", *at, stdin="{}")
-    assert "older release" in run("watch", "--from-revision", "1", "--timeout", "0.01", *at).stderr
-    output("import", "-", "--endpoints", address, stdin='{"k": "old"}')
-    assert output("put", "k", "new", "--previous", *at) == '"old"\n'
-    assert parsed("status", *at)["control"]["dropped"] == 0

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import subprocess
 import sys
 import threading
 from contextlib import ExitStack, suppress
@@ -17,7 +16,6 @@ from coord._logs import logs
 from real.cli.deployments import DEPLOYMENTS, STORES, Group, Servers
 from support.command_line import error_line, output, parsed
 from support.node_group import STEADY
-from support.releases import RELEASE_0_5, unpack
 from support.waiting import MAX_WAIT, until
 
 embedded = pytest.mark.parametrize("group", ["embedded"], indirect=True)
@@ -197,26 +195,6 @@ def test_a_vanished_candidate_is_reported_with_the_actual_leader(group):
     others += [campaign(group.connect(name, registry=None)) for name in ("gone", "third")]
     await_candidates(group, 3)
     assert "led by third, not by the chosen candidate gone" in failure(group, 1, "--to", "gone")
-
-
-OLD_LEADER = """
-import sys, coord
-with coord.connect(sys.argv[1], group=sys.argv[2], name="old", timeout=60) as here:
-    here.election("job").volunteer()
-    sys.stdin.read()
-"""
-
-
-@embedded
-def test_a_leader_of_a_release_without_transfers_times_out(group, tmp_path_factory):
-    release = unpack(RELEASE_0_5, tmp_path_factory.getbasetemp())
-    command = [sys.executable, "-c", OLD_LEADER, group.address, group.name]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, cwd=release):
-        await_candidates(group, 1)
-        election = campaign(group.here)
-        await_candidates(group, 2)
-        assert "old, did not respond in time" in failure(group, 5, "--timeout", "0.3")
-    until(lambda: election.is_leader)
 
 
 @pytest.mark.parametrize("group", ["embedded", *STORES], indirect=True)

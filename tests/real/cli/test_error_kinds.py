@@ -1,4 +1,4 @@
-"""Commands decide by the kind of a member's error, and by its wording only if the member is of 0.6.0 or older."""
+"""Commands decide by the kind of a member's error, even if the member or the command is of the previous release."""
 
 import subprocess
 import sys
@@ -7,11 +7,11 @@ from contextlib import contextmanager
 import pytest
 
 from coord._backends.control.client import ControlClient, control_address
-from coord._backends.control.errors import FAILED, CommandError, kind_from_old_member
+from coord._backends.control.errors import FAILED, CommandError
 from coord.errors import ErrorKind
 from support.checkout import ROOT
-from support.command_line import environment, error_line, output, parsed, run_process
-from support.releases import RELEASE_0_6, unpack
+from support.command_line import environment, run_process
+from support.releases import PREVIOUS, unpack
 from support.waiting import MAX_WAIT
 
 #: A member without history. Its control socket stays open even if the member is stopped.
@@ -44,7 +44,7 @@ FAILURES = {
 
 @pytest.fixture
 def old_release(tmp_path_factory):
-    return unpack(RELEASE_0_6, tmp_path_factory.getbasetemp())
+    return unpack(PREVIOUS, tmp_path_factory.getbasetemp())
 
 
 @contextmanager
@@ -71,17 +71,9 @@ def test_a_command_gets_the_kind_from_either_release(workdir, old_release, is_ol
     assert (caught.value.code, caught.value.kind) == (FAILED, kind)
 
 
-def test_an_old_member_accepts_requests_that_ask_for_kinds(workdir, old_release):
-    with member(old_release, workdir) as address:
-        at = "--control", address
-        assert output("put", "k", "new", "--previous", *at) == '"old"\n'
-        assert "comparison failed" in error_line(FAILED, "put", "k", "v", "--if-revision", "0", *at)
-        assert parsed("status", *at)["control"]["dropped"] == 0
-
-
 @pytest.mark.parametrize("kind", FAILURES)
-def test_an_old_command_gets_the_format_and_wording_that_it_expects(workdir, old_release, kind):
+def test_a_command_of_the_previous_release_reports_the_error(workdir, old_release, kind):
     with member(ROOT, workdir, is_stopped=kind == ErrorKind.CLOSED) as address:
         done = run_process(*FAILURES[kind][0].split(), "--control", address, PYTHONPATH=str(old_release))
     assert done.returncode == FAILED
-    assert kind_from_old_member(done.stderr.removeprefix("coord: ")) == kind, done.stderr
+    assert done.stderr.startswith("coord: ") and "Traceback" not in done.stderr

@@ -27,7 +27,7 @@ from coord.cli.diagnostics import doctor
 from coord.cli.diagnostics.checks import ERROR, PASSED, WARNING
 from coord.cli.diagnostics.start_checks import check_data
 from support.command_line import environment, error_line, output, run
-from support.releases import RELEASE_0_8, unpack
+from support.releases import PREVIOUS, unpack
 from support.waiting import MAX_WAIT, until
 
 OPTIONS = coord.Options(wal_segment_bytes=64 << 10, session_ttl=200.0, disk_stall_timeout=300.0)
@@ -248,7 +248,7 @@ def test_a_malformed_record_is_ignored(path):
         assert "failed to start" not in error_line(1, "status", "-d", str(path))
 
 
-@pytest.mark.parametrize("release", [None, pytest.param(RELEASE_0_8, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("release", [None, pytest.param(PREVIOUS, marks=pytest.mark.slow)])
 def test_the_record_does_not_disturb_a_start_a_backup_or_a_restore(path, workdir, release):
     source = Path(coord.__file__).parent.parent if release is None else unpack(release, workdir)
 

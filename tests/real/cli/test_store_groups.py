@@ -1,7 +1,5 @@
 """In PostgreSQL and etcd, a read-only command changes nothing, and a command that creates a group reports it."""
 
-import subprocess
-import sys
 from contextlib import ExitStack, closing
 
 import pytest
@@ -9,8 +7,8 @@ import pytest
 import coord
 from coord._features.coordinator import backend_of
 from real.cli.deployments import STORES, Group, Servers
+from real.released.stored_groups import restore
 from support.command_line import run
-from support.releases import RELEASE_0_4, unpack
 from support.waiting import MAX_WAIT, until
 
 READS = ["ls", "job ls", "once ls", "lock ls", "session ls", "shards ls"]
@@ -86,14 +84,16 @@ def test_a_watch_waits_for_its_group(group):
     watch.wait_for("first = 1")
 
 
-def test_reads_do_not_raise_the_protocol_version(tmp_path_factory):
-    release = unpack(RELEASE_0_4, tmp_path_factory.getbasetemp())
+def test_reads_of_a_database_without_a_schema_succeed():
     with Servers() as servers:
-        flags = "--endpoints", servers.postgresql
-        assert run("ls", *flags).returncode == 0  # the database has no schema yet
-        subprocess.run([sys.executable, "-m", "coord", "put", "k", "v", *flags], cwd=release, check=True)
-        for line in [*READS, "watch --timeout 2"]:
-            run(*line.split(), *flags)
-        assert stored_state(servers.postgresql, "coord").machine.protocol == 5
-        assert run("put", "k", "w", *flags).returncode == 0
-        assert stored_state(servers.postgresql, "coord").machine.protocol == 6
+        assert run("ls", "--endpoints", servers.postgresql).returncode == 0
+
+
+def test_reads_do_not_raise_the_protocol_version(harness):
+    url = restore(harness, "postgres-idle-v5", started="pg_postmaster_start_time()")
+    flags = "--endpoints", url, "--group", "released"
+    for line in [*READS, "watch --timeout 2"]:
+        run(*line.split(), *flags)
+    assert stored_state(url, "released").machine.protocol == 5
+    assert run("put", "k", "w", *flags).returncode == 0
+    assert stored_state(url, "released").machine.protocol == 6

@@ -14,7 +14,7 @@ from pathlib import Path
 from real.elastic import acceptance
 from real.elastic.acceptance import Results
 from real.elastic.loopback import MODES, LoopbackFleet
-from support.releases import RELEASE_0_4, unpack
+from support.releases import PREVIOUS, unpack
 
 #: The full size of each scenario, and what the size counts.
 SCENARIOS = {
@@ -25,7 +25,7 @@ SCENARIOS = {
     "stale-dns": (10, "starts of 3 to 12 pods, with DNS answers up to 30 s stale"),
     "partition": (300, "seconds that three new pods must wait for a paused group"),
     "recreate": (20, "times all pods killed right after a grant"),
-    "releases": (8, "times recreated by this release and 0.4.0 in turn, after a roll-out from 0.4.0, with clock skew"),
+    "releases": (8, "times recreated by this and the previous release in turn, after a roll-out, with clock skew"),
     "no-majority": (150, 'seconds that the last of three pods must wait, with "wait"'),
     "majority": (3, 'times two of three pods killed, with "recover"'),
     "rest": (60, "seconds of nine idle pods"),
@@ -45,7 +45,7 @@ def run(name: str, size: int, directory: Path, modes: list[str], rng: random.Ran
         return
     if name == "releases":
         with LoopbackFleet(directory, modes=modes) as fleet:
-            yield from acceptance.mix_releases(fleet, unpack(RELEASE_0_4, directory), size)
+            yield from acceptance.mix_releases(fleet, unpack(PREVIOUS, directory), size)
         return
     if name == "majority":
         with LoopbackFleet(directory, modes=modes, on_majority_lost="recover") as fleet:

@@ -1,9 +1,8 @@
 """Run workers on real PostgreSQL servers under faults, and check their histories.
 
 Each scenario has its own server, and four busy workers with the default timings. Two of them use PgBouncer. In the
-"newcomer" scenarios, a new process is the first to write after the fault. In the "mixed" scenarios, two workers run
-release 0.4.0, and in the "previous" scenarios the latest release.
-The workers' wall clocks differ by 8 s. "full-disk" needs root.
+"newcomer" scenarios, a new process is the first to write after the fault. In the "previous" scenarios, two workers run
+the previous release. The workers' wall clocks differ by 8 s. "full-disk" needs root.
 
 No lock may have two valid holders, tokens and revisions must rise, and a write may be lost only if the database lost
 it. If the old primary keeps accepting writes after a failover, the lock checks apply to each primary separately. The
@@ -23,7 +22,6 @@ from real.postgres.campaign_checks import check_locks, check_writes
 from real.postgres.campaign_harness import LARGE_VALUES, Deployment
 from real.postgres.campaign_scenarios import SCENARIOS, add_worker, recover
 from support.databases import Postgres
-from support.releases import PREVIOUS
 
 HEAD = ("scenario", "faults", "holds", "writes", "lost by the database", "violations")
 #: A scenario with fewer holds or acknowledged writes has shown nothing.
@@ -38,16 +36,12 @@ def run(name, template, directory):
         make_server(template=template) as server,
         Deployment(server, directory, skew=_SKEW, **LARGE_VALUES) as deployment,
     ):
-        is_mixed = name.startswith(("mixed", "previous"))
-        if name.startswith("previous"):
-            deployment.older = PREVIOUS
+        is_mixed = name.startswith("previous")
         for pooled, is_older in ((False, is_mixed), (False, False), (True, False), (True, is_mixed)):
             add_worker(deployment, pooled, is_older)
         recover(deployment)
         scenario(deployment)
         recover(deployment)
-        releases = {newest for _, newest in call_all(deployment.alive, "protocols")}
-        assert len(releases) == 1 + name.startswith("mixed"), f"the workers support the protocol versions {releases}"
         call_all(deployment.alive, "stop_load")
         final, *others = call_all(deployment.alive, "entries")
     assert all(other == final for other in others), "the workers' config maps differ"

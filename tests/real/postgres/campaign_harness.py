@@ -14,7 +14,7 @@ from real.campaigns.parent import ScriptProcess
 from support.databases import dsn, program
 from support.pgbouncer import PgBouncer
 from support.postgres_proxy import Proxy
-from support.releases import RELEASE_0_4, unpack
+from support.releases import PREVIOUS, unpack
 from support.standby import Standby
 from support.waiting import MAX_WAIT, until
 
@@ -26,7 +26,7 @@ LARGE_VALUES = {
     "max_batch_bytes": 3 << 20,
     "max_append_bytes": 3 << 20,
 }
-#: Seconds to wait for a lock. The longest delay after a restart is 190 s, beside workers of 0.4.0.
+#: Seconds to wait for a lock, which must exceed the longest delay after a restart.
 GRANT_WAIT = 240.0
 
 
@@ -77,8 +77,6 @@ class Deployment(ExitStack):
         `machines` simulated machines. If `machines` is None, each worker has its own.
         """
         super().__init__()
-        #: The release of the workers that are spawned with `is_older`.
-        self.older = RELEASE_0_4
         self._skew = skew
         self._machines = machines
         self.server, self.directory, self._short_gate, self._options = server, directory, short_gate, options
@@ -103,7 +101,7 @@ class Deployment(ExitStack):
         settings = {"options": {**self._options, **options}, "short_gate": self._short_gate}
         settings["machine"] = len(self.workers) % self._machines if self._machines else len(self.workers)
         skew = -self._skew if len(self.workers) % 2 else self._skew
-        worker = WorkerProcess(name, self.directory, port, pooled, self.older if is_older else None, skew, **settings)
+        worker = WorkerProcess(name, self.directory, port, pooled, PREVIOUS if is_older else None, skew, **settings)
         self.callback(worker.close)
         self.workers.append(worker)
         worker.start()

@@ -129,31 +129,6 @@ def restarts(deployment):
         _take_over(other, name, token)
 
 
-def lost_upgrade(deployment):
-    """Stop the workers of 0.4.0, lose the row that raises the protocol version, and let 0.4.0 recover the group."""
-    standby = deployment.add_stale_standby()
-    for worker in deployment.alive:
-        if worker.is_older:
-            worker.call("stop_load")
-            worker.call("stop")
-            worker.kill()
-    running = deployment.alive
-    until(lambda: len(set(running[0].call("protocols"))) == 1, "the protocol version rises", interval=0.1)
-    deployment.server.stop()
-    deployment.server.start()
-    call_all(running, "write")
-    token = running[0].acquire("kept")
-    for worker in running:
-        worker.link.cut()
-    deployment.fail_over(standby)
-    deployment.faults += 2
-    # A lost restart lets revisions repeat until a worker that has seen it returns, so the newcomer does not write yet.
-    _take_over(deployment.spawn(is_older=True), "kept", token)
-    for worker in running:
-        worker.link.heal()
-    call_all(running, "entries")
-
-
 def full_disk(deployment):
     holder, writer, *_ = deployment.alive
     token = holder.acquire("kept")
@@ -277,10 +252,5 @@ SCENARIOS = {
     "failover": (failover, Postgres),
     "failover-newcomer": (partial(failover, newcomer_first=True), Postgres),
     "two-primaries": (two_primaries, Postgres),
-    "mixed-lost-upgrade": (lost_upgrade, Postgres),
 }
-SCENARIOS |= {
-    f"{mix}-{name}": SCENARIOS[name]
-    for mix in ("mixed", "previous")
-    for name in ("kills", "crashes", "restore", "failover-newcomer")
-}
+SCENARIOS |= {f"previous-{name}": SCENARIOS[name] for name in ("kills", "crashes", "restore", "failover-newcomer")}

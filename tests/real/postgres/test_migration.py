@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import signal
 import time
 from contextlib import closing
@@ -21,10 +22,10 @@ from coord._consensus.machine.transaction_table import COMMITTED, Decision
 from coord._features.calls.caller import caller_of
 from coord._member.epoch import epoch_at
 from coord.cli.recovery.snapshot import read_file, write_file
+from real.released.stored_groups import STORED
 from support.checkout import ROOT
 from support.command_line import Process, error_line, output, parsed, run_forked
 from support.command_line import run as run_command
-from support.releases import RELEASE_0_3, unpack
 from support.waiting import LONG_WAIT, MAX_WAIT, until
 from support.whole_map import all_keys
 
@@ -197,13 +198,8 @@ def test_the_first_backup_format_loads(at, tmp_path, connect):
     assert set(keys) <= set(all_keys(connect().config))
 
 
-@pytest.mark.slow
-def test_a_backup_of_the_previous_release_loads(at, tmp_path):
-    release = {"PYTHONPATH": str(unpack(RELEASE_0_3, tmp_path))}
-    file, member = str(tmp_path / "backup"), ("-d", str(tmp_path / "data"))
-    assert run_forked("once", "run", "--create", "report", "today", *member, "--", "true", **release).returncode == 0
-    assert run_forked("snapshot", "save", file, *member, **release).returncode == 0
-    output("snapshot", "restore", file, *at)
+def test_a_backup_of_0_3_loads(at, tmp_path):
+    output("snapshot", "restore", str(shutil.copy(STORED / "backup-v4", tmp_path)), *at)
     assert [row["state"] for row in parsed("once", "ls", *at)] == ["done"]
 
 

@@ -1,11 +1,10 @@
-"""Creating and upgrading the schema: beside logical replication, under workers of 0.4.0, and in a copied database."""
+"""Creating and upgrading the schema: beside logical replication, from revision 1, and in a copied database."""
 
 from __future__ import annotations
 
-import os
+import lzma
 import secrets
 import subprocess
-import sys
 from contextlib import closing
 
 import psycopg
@@ -16,23 +15,14 @@ from coord._backends.postgres import schema, sql
 from coord._backends.postgres.address import parse
 from coord._backends.postgres.direct import Database
 from real.postgres.doctor import findings
+from real.released.stored_groups import STORED, restore
 from support.command_line import output
 from support.databases import Postgres, program
 from support.pages import inline
-from support.releases import RELEASE_0_4, unpack
 from support.waiting import MAX_WAIT, until
 
-OLD_WORKER = """
-import sys, coord
-options = coord.Options(session_ttl=120, default_timeout=60)
-here = coord.connect(sys.argv[1], group=sys.argv[2], options=options, timeout=60)
-with here.lock("old") as hold:
-    print("holding", flush=True)
-    sys.stdin.readline()
-    here.config.put("old", 1, timeout=60)
-    hold.check()
-here.stop(60)  # a session that stayed open would delay the new protocol version for minutes
-"""
+#: The output of `coord schema --role app` in 0.4.0.
+REVISION_1 = lzma.decompress((STORED / "schema-v5.sql.xz").read_bytes()).decode()
 
 
 @pytest.fixture(scope="module")
@@ -56,43 +46,28 @@ def url(postgres, name):
     return f"postgresql://app@127.0.0.1:{postgres.port}/{name}"
 
 
-@pytest.fixture
-def old_release(tmp_path_factory):
-    """The arguments of `Popen` for a process of 0.4.0."""
-    directory = unpack(RELEASE_0_4, tmp_path_factory.getbasetemp())
-    return {"cwd": directory, "env": {**os.environ, "PYTHONPATH": str(directory)}, "text": True}
-
-
-def test_the_schema_is_upgraded_under_a_worker_of_0_4(postgres, name, url, group, connect, old_release, caplog):
-    command = [sys.executable, "-c", OLD_WORKER, url, group]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, **old_release) as old:
-        assert old.stdout.readline() == "holding\n"
-        assert findings("--endpoints", url)[1]["schema"]["mark"] == "warning"
-        assert postgres.ask(schema.FIND_REVISION, name) == [1]
-        with psycopg.connect(url) as backup:
-            backup.execute("LOCK coord.log, coord.snapshot IN ACCESS SHARE MODE")
-            here = connect()
-        connections = f"FROM pg_stat_activity WHERE datname = '{name}'"
-        ended = set(postgres.ask(f"SELECT pid {connections}"))
-        postgres.ask(f"SELECT pg_terminate_backend(pid) {connections}")
-        until(lambda: ended.isdisjoint(postgres.ask(f"SELECT pid {connections}")), "the connections have closed")
-        old.communicate("\n", timeout=MAX_WAIT)
-    assert old.returncode == 0
-    assert here.config.get("old", linearizable=True, timeout=MAX_WAIT) == 1
+def test_revision_1_is_upgraded_during_a_backup(postgres, name, url, connect):
+    postgres.ask(f"SET ROLE app; {REVISION_1}", name)
+    assert findings("--endpoints", url)[1]["schema"]["mark"] == "warning"
+    assert postgres.ask(schema.FIND_REVISION, name) == [1]
+    with psycopg.connect(url) as backup:
+        backup.execute("LOCK coord.log, coord.snapshot IN ACCESS SHARE MODE")
+        here = connect()
+    assert here.config.put("k", 1, timeout=MAX_WAIT)
     assert postgres.ask(schema.FIND_REVISION, name) == [schema.REVISION]
-    until(lambda: "now uses protocol version" in caplog.text, "the warning that 0.4.0 is locked out")
 
 
-@pytest.mark.slow
-def test_0_4_starts_on_the_new_schema(postgres, name, url, group, old_release):
-    postgres.ask(schema.install("app"), name)
-    subprocess.run([sys.executable, "-c", OLD_WORKER, url, group], input="", check=True, **old_release)
+def test_the_first_worker_raises_the_version_of_a_stored_group_and_warns(harness, caplog):
+    url = restore(harness, "postgres-idle-v5", started="pg_postmaster_start_time()")
+    with coord.connect(url, group="released", timeout=MAX_WAIT) as here:
+        assert here.config.get("k", timeout=MAX_WAIT) == "v"
+        here.config.put("k", "w", timeout=MAX_WAIT)
+        until(lambda: "now uses protocol version" in caplog.text, "the warning that older releases are locked out")
 
 
-def test_a_role_that_may_not_upgrade_continues_and_gets_the_command(postgres, name, url, connect, old_release, caplog):
+def test_a_role_that_may_not_upgrade_continues_and_gets_the_command(postgres, name, url, connect, caplog):
     postgres.ask("ALTER DEFAULT PRIVILEGES REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC", name)
-    command = [sys.executable, "-m", "coord.cli", "schema", "--role", "app"]
-    postgres.ask(subprocess.check_output(command, timeout=MAX_WAIT, **old_release), name)
+    postgres.ask(REVISION_1, name)
     postgres.ask("CREATE PUBLICATION later FOR ALL TABLES", name)
     here = connect()
     assert here.config.put("k", 1, timeout=MAX_WAIT)

@@ -10,7 +10,6 @@ import time
 from contextlib import suppress
 
 import coord
-from coord._consensus.wire.version import NEWEST
 from coord._features.calls.caller import caller_of
 from coord._member import epoch
 from coord._platform.clock import clock
@@ -58,10 +57,6 @@ class Worker:
 
     def set_clock(self, offset):
         self._offset = offset
-
-    def protocols(self):
-        """Return the protocol version in use, and the newest that this release supports."""
-        return caller_of(self._here).running_loop().engine.protocol_version, NEWEST
 
     def problem(self):
         loop = caller_of(self._here).running_loop()

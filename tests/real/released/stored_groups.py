@@ -1,7 +1,9 @@
 """Starts members and clients on the stored data, and compares their state with the recorded state."""
 
 import json
+import lzma
 import shutil
+import subprocess
 import tarfile
 from contextlib import closing
 from datetime import datetime, timezone
@@ -19,6 +21,27 @@ STORED = Path(__file__).with_name("stored")
 
 def load(name):
     return json.loads((STORED / f"{name}.json").read_bytes())
+
+
+def restore(harness, name, started=None):
+    """Load a dump into a new PostgreSQL server, and return the server's URL.
+
+    started: the SQL for the server's start time. With it, the rows look as if this server had written them.
+    """
+    databases = pytest.importorskip("support.databases")
+    (host,) = harness.deploy("postgresql")
+    url = host.variables["COORD_ENDPOINTS"]
+    script = lzma.decompress((STORED / f"{name}.sql.xz").read_bytes())
+    if started:
+        script += f"UPDATE coord.log SET started = {started}, writer = pg_current_xact_id()::xid".encode()
+    subprocess.run([databases.program("psql"), "-Xq", "-v", "ON_ERROR_STOP=1", url], input=script, check=True)
+    return url
+
+
+def unpack_archive(name, directory):
+    # Without a filter, some Python versions warn. Debian's 3.11.2 has no filters.
+    options = {"filter": "data"} if hasattr(tarfile, "data_filter") else {}
+    shutil.unpack_archive(STORED / f"{name}.tar.xz", directory, **options)
 
 
 def needs_clock(start, end):
@@ -63,9 +86,7 @@ class StoredGroup:
     def unpack(self, number):
         """Unpack a stored group, and return its recorded state."""
         self._number = number
-        # Without a filter, some Python versions warn. Debian's 3.11.2 has no filters.
-        options = {"filter": "data"} if hasattr(tarfile, "data_filter") else {}
-        shutil.unpack_archive(STORED / f"group-v{number}.tar.xz", self.directory, **options)
+        unpack_archive(f"group-v{number}", self.directory)
         return load(f"expected-v{number}")
 
     def start(self, name, names="abc"):

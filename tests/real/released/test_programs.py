@@ -10,9 +10,9 @@ import pytest
 
 from real.released.behaviour import EXITING, PROGRAMS, missing_modules, observe
 from real.released.differences import DIFFERENCES
-from real.released.record import load, observe_release
+from real.released.record import load
 from support.checkout import ROOT
-from support.releases import PREVIOUS, RELEASE_0_7, RELEASE_0_8
+from support.releases import PREVIOUS
 
 RECORD = load()
 #: Slow for another reason than the grace period.
@@ -80,17 +80,3 @@ def test_the_programs_have_a_docstring_and_use_no_private_name():
         assert ast.get_docstring(ast.parse(source)), name
         # os._exit is a documented function, despite its name.
         assert not re.search(r"(\.|import )_[a-z]", source.replace("os._exit", "")), name
-
-
-@pytest.mark.slow
-def test_the_comparison_finds_the_regressions_of_0_8_0(tmp_path_factory):
-    names = ["async_generator_break", "async_generator_consumer_cancelled", "correct_playwright_leader"]
-    require_modules("correct_playwright_leader")
-    before = observe_release(RELEASE_0_7, names[1:], tmp_path_factory.getbasetemp())
-    # A race makes 0.7.0 crash in a few runs of this program too, so the current release is the baseline.
-    before[names[0]] = observe(names[0])
-    after = observe_release(RELEASE_0_8, names, tmp_path_factory.getbasetemp())
-    crash, wait, warning = ((before[name], after[name]) for name in names)
-    assert [one.exit_code for one in crash] == [0, 1]
-    assert [one.used_grace_period for one in wait] == [False, True]
-    assert [one.warnings for one in warning] == [[], ["coord.usage WARNING"]]

@@ -1,8 +1,6 @@
 """The data that each release stored opens without loss. stored/README.md describes the data."""
 
 import json
-import lzma
-import subprocess
 import time
 from base64 import b64encode
 from pathlib import Path
@@ -10,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from real.released.member import CHRISTMAS, ERA
-from real.released.stored_groups import STORED, StoredGroup, assert_same, covers, load, needs_clock
+from real.released.stored_groups import STORED, StoredGroup, assert_same, covers, load, needs_clock, restore
 from support.command_line import run
 from support.etcd_servers import Etcd
 from support.waiting import LONG_WAIT, until
@@ -346,21 +344,6 @@ def test_etcd_4(harness, group):
     check_jobs_v4(group, client, expected, ["late"])
     etcd.call("lease/revoke", ID=str(session))
     assert client.next_token("late/held") > expected["token"]
-
-
-def restore(harness, name, started=None):
-    """Load a dump into a new PostgreSQL server, and return the server's URL.
-
-    started: the SQL for the server's start time. With it, the rows look as if this server had written them.
-    """
-    databases = pytest.importorskip("support.databases")
-    (host,) = harness.deploy("postgresql")
-    url = host.variables["COORD_ENDPOINTS"]
-    script = lzma.decompress((STORED / f"{name}.sql.xz").read_bytes())
-    if started:
-        script += f"UPDATE coord.log SET started = {started}, writer = pg_current_xact_id()::xid".encode()
-    subprocess.run([databases.program("psql"), "-Xq", "-v", "ON_ERROR_STOP=1", url], input=script, check=True)
-    return url
 
 
 @pytest.mark.slow

@@ -20,7 +20,7 @@ from coord._member.replica import Replica, member_of
 from coord.cli.main import main
 from support.downtime import age_record
 from support.node_group import Group
-from support.releases import unpack
+from support.releases import RELEASE_0_10, unpack
 from support.waiting import MAX_WAIT, until
 
 HOUR, DAY = 3600, 86_400
@@ -29,7 +29,6 @@ OPTIONS = coord.Options(session_ttl=300, session_grace=600, default_timeout=MAX_
 #: The lock-delay with these options, and the wait for unknown holders, in seconds.
 DELAY, GATE = 60, 600
 #: The last release that keeps no record of the clocks.
-RELEASE_0_10 = "ee65228b"
 
 needs_boot_id = pytest.mark.skipif(not boot_id(), reason="platform: only a boot ID proves that a clock is the same")
 

@@ -12,13 +12,13 @@ import pytest
 from support.command_line import Process, error_line, output, parsed, run
 from support.etcd_servers import Etcd
 from support.ports import free_addresses
-from support.releases import unpack
+from support.releases import RELEASE_0_10, unpack
 
 
 @pytest.fixture
 def start(tmp_path_factory):
     """Return a function that starts a member of 0.10.0, and returns the process and the flags that select it."""
-    release = unpack("ee65228b", tmp_path_factory.getbasetemp())
+    release = unpack(RELEASE_0_10, tmp_path_factory.getbasetemp())
     with ExitStack() as stack:
         directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="coord-", dir="/tmp"))
 

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from support.releases import unpack
+from support.releases import RELEASE_0_10, unpack
 from support.waiting import until
 
 WORKER = """
@@ -44,7 +44,7 @@ def test_the_notice_ignores_an_older_candidate_which_sees_no_value(harness, kind
 
     start("send_mail")
     until(lambda: harness.journal.events("elected"), "a leader")
-    old = start("old_name", unpack("ee65228b", tmp_path_factory.getbasetemp()))
+    old = start("old_name", unpack(RELEASE_0_10, tmp_path_factory.getbasetemp()))
     assert until(lambda: notices(2)) == [[]]
     start("collect_payments")
     ((notice,),) = until(lambda: notices(3))

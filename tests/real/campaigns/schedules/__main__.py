@@ -21,7 +21,7 @@ from typing import NamedTuple
 from real.campaigns.command import Runner, table
 from real.campaigns.schedules import faults, journal
 from real.jobs.schedules.driver import Event, ScheduleDriver, command_harness
-from support.releases import PREVIOUS, RELEASE_0_3, unpack
+from support.releases import PREVIOUS, unpack
 
 FAULTS: dict[str, Callable[[ScheduleDriver], list[Event]]] = {
     "SIGSTOP": partial(faults.freeze, runs=2),
@@ -38,21 +38,19 @@ FAULTS: dict[str, Callable[[ScheduleDriver], list[Event]]] = {
 class Scenario(NamedTuple):
     description: str
     kind: str
-    #: The numbers of the machines that run `release`.
+    #: The numbers of the machines that run the previous release.
     older: Sequence[int] = ()
-    release: str = RELEASE_0_3
 
 
 SCENARIOS = {
     "sync": Scenario("a function; gunicorn --preload", "gunicorn-preload"),
     "async": Scenario("a coroutine function; uvicorn workers", "gunicorn-asgi"),
-    "mixed": Scenario("a function; two of the machines run 0.3.0", "gunicorn", (1, 2)),
-    "previous": Scenario("a function; two of the machines run the previous release", "gunicorn", (1, 2), PREVIOUS),
+    "previous": Scenario("a function; two of the machines run the previous release", "gunicorn", (1, 2)),
 }
 
 
 def run(scenario: Scenario, period: float, seconds: float, directory: Path) -> None:
-    releases = {number: unpack(scenario.release, directory) for number in scenario.older}
+    releases = {number: unpack(PREVIOUS, directory) for number in scenario.older}
     names = [name for name in FAULTS if name != "blocked event loop" or scenario.kind == "gunicorn-asgi"]
     starts: dict[str, list[Event]] = defaultdict(list)
     lost: dict[str, list[int]] = defaultdict(list)

@@ -24,15 +24,12 @@ def runs_after(driver: ScheduleDriver, moment: float, kind: str = "end") -> list
 
 
 def preferred(driver: ScheduleDriver) -> int:
-    """Wait until one worker has completed two runs in a row, and return its pid early in the following period.
-
-    Workers of 0.3.0 compete for every run, so if there are any, this returns the worker of the latest run.
-    """
+    """Wait until one worker has completed two runs in a row, and return its pid early in the following period."""
     since = time.time()
 
     def find() -> int | None:
         pids = [end.pid for end in runs_after(driver, since)[-2:]]
-        return pids[1] if len(pids) == 2 and (pids[0] == pids[1] or driver.releases) else None
+        return pids[1] if len(pids) == 2 and pids[0] == pids[1] else None
 
     pid: int = until(find, "two runs in one worker")
     time.sleep(driver.period / 4)  # This makes it unlikely, but not impossible, that the worker still holds the lock.

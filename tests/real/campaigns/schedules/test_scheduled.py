@@ -9,7 +9,7 @@ import pytest
 from real.campaigns.schedules import faults, journal
 from real.jobs.schedules.driver import ScheduleDriver
 from support.harness import Harness
-from support.releases import RELEASE_0_3, unpack
+from support.releases import PREVIOUS, unpack
 
 # If a helper process starts too slowly, a worker runs the member instead, and freezing that worker stalls the group.
 pytestmark = [pytest.mark.alone, pytest.mark.skipif(sys.platform != "linux", reason="the faults read /proc")]
@@ -28,10 +28,10 @@ def test_other_workers_take_over_from_the_preferred_worker(harness: Harness) -> 
     journal.check(driver.events(*journal.KINDS))
 
 
-def test_workers_of_0_3_share_a_schedule_with_this_release(
+def test_workers_of_the_previous_release_share_a_schedule_with_this_release(
     harness: Harness, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
-    older = unpack(RELEASE_0_3, tmp_path_factory.getbasetemp())
+    older = unpack(PREVIOUS, tmp_path_factory.getbasetemp())
     driver = ScheduleDriver(
         harness, "gunicorn", [1, 1, 1], options=STEADY, mode="process", releases={1: older, 2: older}
     )

@@ -19,7 +19,7 @@ from coord.testing.history import GET, History
 from coord.testing.revisions import check_revisions
 from support.pausing import pause
 from support.ports import free_addresses
-from support.releases import RELEASE_0_5, unpack
+from support.releases import PREVIOUS, unpack
 from support.waiting import LONG_WAIT, MAX_WAIT, until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has direct connections")
@@ -62,7 +62,7 @@ def remember(here, key):
 @pytest.mark.slow
 @pytest.mark.parametrize("rounds", [1, *(pytest.param(2, id=f"2-{run}") for run in "abc")])
 def test_plain_reads_on_one_host_stay_linearizable(tmp_path, tmp_path_factory, rounds):
-    previous = unpack(RELEASE_0_5, tmp_path_factory.getbasetemp())  # the last release without local reads
+    previous = unpack(PREVIOUS, tmp_path_factory.getbasetemp())
     settings = {"data_dir": str(tmp_path / "data")}
     with ExitStack() as stack:
         workers = []
@@ -97,8 +97,8 @@ def test_plain_reads_on_one_host_stay_linearizable(tmp_path, tmp_path_factory, r
             time.sleep(1)
             for worker in workers:
                 worker.send_signal(signal.SIGCONT)
-            time.sleep(1.5)
-            assert [ask(worker, "state") for worker in workers] == ["remote"] * 2
+            for worker in workers:
+                until(lambda worker=worker: ask(worker, "state") == "local", "local reads from the old release")
             stop(old)
         await_local_reads()
         for worker in workers:

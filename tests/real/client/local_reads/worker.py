@@ -1,4 +1,4 @@
-"""A worker that records plain reads and writes from several threads until its stdin ends. It also runs on 0.5.0."""
+"""A worker that records plain reads and writes from several threads until its stdin ends."""
 
 import json
 import os
@@ -69,7 +69,7 @@ def obey():
                 os._exit(0)
             print("forked" if os.waitpid(pid, 0)[1] == 0 else "failed", flush=True)
         else:
-            local = getattr(here._caller.view, "local_reads", None)
+            local = here._caller.view.local_reads
             print("local" if local and any(map(local.find, "abc")) else "remote", flush=True)
 
 

@@ -306,8 +306,8 @@ class ConsensusView(ABC):
     """The further operations of a view whose group has members. Get it from `Caller.consensus`."""
 
     @abstractmethod
-    def stem(self, session: int, timeout: float) -> tuple[str | None, int]:
-        """Return the transaction ID prefix of `session` (None if it is not open) and the cluster protocol version."""
+    def stem(self, session: int, timeout: float) -> str | None:
+        """Return the transaction ID prefix of `session`, or None if it is not open."""
 
     @abstractmethod
     def transaction(self, id: str, timeout: float) -> Row:

@@ -41,8 +41,8 @@ class MemberView(LocalView, ConsensusView):
             and machine.move.stage != HANDED_OVER
         )
 
-    def stem(self, session: int, timeout: float) -> tuple[str | None, int]:
-        return queries.transaction_stem(self.copy, session, self.copy.identity.group_number)
+    def stem(self, session: int, timeout: float) -> str | None:
+        return queries.transaction_stem(self.copy, session, self.copy.identity.group_number)[0]
 
     def transaction(self, id: str, timeout: float) -> transaction_rows.Row:
         return self._confirmed(lambda: queries.transaction(self.copy, id), timeout)
@@ -123,7 +123,7 @@ class MemberView(LocalView, ConsensusView):
             return IdentityError(f"{name!r} is {replica.refusals.reason}")
         return timeout_error(unsent, seconds, self.why_no_answer(), leader)
 
-    def group_facts(self, timeout: float) -> GroupFacts | None:
+    def group_facts(self, timeout: float) -> GroupFacts:
         facts: GroupFacts = self._loop.call(self.copy.status.poll_facts, timeout)
         return facts
 

@@ -491,9 +491,9 @@ class RemoteView(ConsensusView):
     def pins(self, name: str) -> Sequence[tuple[str, int, bool]]:
         return tuple(self.query("pins", name).value)
 
-    def stem(self, session: int, timeout: float) -> tuple[str | None, int]:
-        stem, version = self.query("stem", session, timeout=timeout).value
-        return stem, version
+    def stem(self, session: int, timeout: float) -> str | None:
+        stem: str | None = self.query("stem", session, timeout=timeout).value[0]
+        return stem
 
     def transaction(self, id: str, timeout: float) -> Row:
         return tuple(self.query("transaction", id, timeout=timeout, linearizable=True).value)

@@ -367,7 +367,7 @@ def is_period(entry: Entry) -> bool:
         return False
     if not record.is_from_first_releases:
         return record.explicit is False
-    # Older releases write a record at the start and the end of each try, and again only when it is superseded.
+    # Older releases wrote a record at the start and the end of each try, and again only when it was superseded.
     return entry.version > 2 * max(1, record.tries)
 
 
@@ -376,7 +376,7 @@ def has_expired(period: Period, entry: Entry, host: str, now: float) -> bool:
     record = RunRecord(entry.value)
     if entry.expires is None or summarize(entry.key, entry.value) is None or not record.is_written_on(host):
         return False
-    # Older releases do not store `keep`, and theirs may have been longer than the caller's.
+    # Older releases did not store `keep`, and theirs may have been longer than the caller's.
     keep = record.keep or max(period.ttl, entry.expires)
     return now - record.last_change >= keep
 
@@ -441,7 +441,7 @@ def _history(period: Period, *before: _StoredRecord | None) -> dict[str, Any]:
     latest_first = sorted(filter(None, before), key=lambda record: -record.position)
     if not (runs := [run for record in latest_first if (run := read_run(*record)) is not None]):
         return {"last_success": None, "failures": 0}
-    # The current period does not know of a backfill's success. Earlier releases store no revision of a success.
+    # The current period does not know of a backfill's success. Earlier releases stored no revision of a success.
     is_comparable = runs[0].success or not runs[0].summary.last_success
     best = max(runs, key=lambda run: run.success) if is_comparable else runs[0]
     since = [run.summary for run in runs if run.summary.last_success == best.summary.last_success]

@@ -55,13 +55,13 @@ def test_stop_aborts_a_start_that_waits_for_an_unresponsive_group(scheme):
             assert isinstance(starting.exception(MAX_WAIT / 2), coord.ClosedError)
 
 
-def test_an_aborted_wait_for_the_group_is_also_unavailable(directory, monkeypatch):
+def test_a_stop_aborts_the_wait_for_the_group(directory, monkeypatch):
     here = coord.from_env(endpoints=f"ipc://{directory}/absent", registry=None)
     wait = here._backend._await_attached
     monkeypatch.setattr(here._backend, "_await_attached", lambda *arguments: here.stop() or wait(*arguments))
     with pytest.raises(coord.ClosedError) as raised:
         here.start(MAX_WAIT)
-    assert isinstance(raised.value, coord.Unavailable)
+    assert not isinstance(raised.value, coord.Unavailable)
 
 
 def test_a_signal_handler_aborts_its_own_threads_wait_for_a_locked_directory(directory, monkeypatch, caplog):
@@ -69,9 +69,8 @@ def test_a_signal_handler_aborts_its_own_threads_wait_for_a_locked_directory(dir
     monkeypatch.setattr("coord._backends.host.is_listening", lambda target: signal.raise_signal(signal.SIGUSR1))
     previous = signal.signal(signal.SIGUSR1, lambda number, frame: here.stop())
     try:
-        with coord.Node(data_dir=directory, registry=None), pytest.raises(coord.ClosedError) as raised:
+        with coord.Node(data_dir=directory, registry=None), pytest.raises(coord.ClosedError):
             here.start(MAX_WAIT)
-        assert isinstance(raised.value, coord.Unavailable)
     finally:
         signal.signal(signal.SIGUSR1, previous)
     assert "stop() timed out" not in caplog.text

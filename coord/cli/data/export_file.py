@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-import codecs
 import re
 from collections.abc import Mapping
-from json import JSONDecodeError
+from json import JSONDecodeError, detect_encoding
 
 from coord._consensus.machine.commands import check_key
 from coord._consensus.machine.values import encode_value
 from coord._features.config.json_values import read_value, to_json
 from coord._features.config.own_keys import OWN_PREFIX
 from coord._features.config.settings import is_setting
-from coord._text.strings import decode
 from coord.errors import CoordError
 from coord.options import VALUE_BYTES_MAX
 
@@ -40,13 +38,14 @@ def parse_file(data: bytes) -> dict[str, bytes]:
     if len(data) > FILE_BYTES_MAX:
         raise ValueError(f"it is larger than {FILE_BYTES_MAX >> 20} MiB, and must be split by prefix")
     try:
-        if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-            data = decode(data).encode()
+        # `json.loads` accepts the same encodings, but it cannot bound its memory or locate a duplicate key.
+        if not (encoding := detect_encoding(data)).startswith("utf-8"):
+            data = data.decode(encoding).encode()
         end = _start_of_huge_value(data)
-        return _Parser(decode(data[:end]), ends_at_huge_value=end is not None).parse()
+        return _Parser(data[:end].decode("utf-8-sig"), ends_at_huge_value=end is not None).parse()
     except UnicodeDecodeError as error:
         line = error.object[: error.start].decode(error.encoding, "replace").count("\n") + 1
-        raise ValueError(f"line {line}: the text is not UTF-8, or UTF-16 with a byte-order mark") from None
+        raise ValueError(f"line {line}: the text is not UTF-8, and must be saved as UTF-8") from None
     except JSONDecodeError as error:
         cause = _name_cause(error)
         raise ValueError(f"line {cause.lineno}, column {cause.colno}: {cause.msg}") from None

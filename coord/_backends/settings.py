@@ -22,7 +22,7 @@ from coord._settings import variables
 from coord._settings.paths import expand_path
 from coord._settings.variables import BOOLEANS, COUNTS, SWITCHES, TEXTS, name_of
 from coord._text.passwords import without_passwords
-from coord._text.strings import decode_settings, split_list, unquote
+from coord._text.strings import decode, split_list, unquote
 from coord._text.time_text import parse_duration
 from coord.errors import ConfigurationError
 from coord.options import Options
@@ -286,7 +286,7 @@ def _load_toml(path: str) -> dict[str, Any]:
             import tomllib
 
         try:
-            return tomllib.loads(decode_settings(read_bytes(path)))
+            return tomllib.loads(decode(read_bytes(path)))
         except OSError as error:
             raise ConfigurationError(f"{path} cannot be read: {error.strerror}") from error
         except (ValueError, RecursionError) as error:

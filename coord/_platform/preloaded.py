@@ -4,8 +4,7 @@ A child that is forked during such an import hangs when it needs the same module
 """
 
 import encodings.idna  # for host names
-import encodings.utf_8_sig  # for settings files and password files, like the next codec
-import encodings.utf_16  # noqa: F401
+import encodings.utf_8_sig  # noqa: F401  # for settings files and password files
 import traceback
 import unicodedata  # noqa: F401  # for a traceback through a line that is not ASCII
 

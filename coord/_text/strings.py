@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-import codecs
 import os
 import re
 from collections.abc import Mapping
-from contextlib import suppress
 from typing import TypeVar, cast
 
 T = TypeVar("T")
-
-_MARKS = {codecs.BOM_UTF8: "utf-8-sig", codecs.BOM_UTF16_LE: "utf-16", codecs.BOM_UTF16_BE: "utf-16"}
 
 
 def plain(value: T) -> T:
@@ -23,24 +19,16 @@ def plain(value: T) -> T:
 
 
 def decode(data: bytes) -> str:
-    """Decode a file as UTF-8, or according to its byte-order mark if it has one. Raises UnicodeDecodeError."""
-    return data.decode(next((coding for mark, coding in _MARKS.items() if data.startswith(mark)), "utf-8"))
+    """Decode a UTF-8 file, which may start with a byte-order mark. Raises ValueError for any other encoding.
 
-
-def decode_settings(data: bytes) -> str:
-    """Decode a UTF-8 settings file that may contain `#` comments.
-
-    Comment lines may use a legacy code page, because older Windows tools save them that way. Any other line that is not
-    UTF-8 raises ValueError with its line number, because the code page cannot be guessed.
+    The error has the number of the first bad line, but none of the content, which may be secret.
     """
-    with suppress(UnicodeDecodeError):
-        return decode(data)
-    data = re.sub(rb"(?m)^[ \t]*#[^\r\n]*", b"", data)
-    try:
-        return data.decode("utf-8-sig")
-    except UnicodeDecodeError as error:
-        line = error.object[: error.start].count(b"\n") + 1
-        raise ValueError(f"line {line} is not UTF-8 text. Save the file as UTF-8.") from None
+    # UTF-16 without a byte-order mark can be valid UTF-8, but it has NUL bytes.
+    text = data.decode("utf-8-sig", "surrogateescape")
+    if bad := re.search("[\0\udc80-\udcff]", text):
+        line = text.count("\n", 0, bad.start()) + 1
+        raise ValueError(f"line {line} is not UTF-8 text. Save the file as UTF-8.")
+    return text
 
 
 def variable(name: str, environment: Mapping[str, str] = os.environ) -> str | None:

@@ -78,4 +78,4 @@ def _server(text: str) -> tuple[str, int]:
 
 
 def _refused(why: str) -> ConfigurationError:
-    return ConfigurationError(f"Invalid etcd address: {why}.")
+    return ConfigurationError(f"Invalid etcd address: {why.removesuffix('.')}.")

@@ -23,10 +23,15 @@ def to_json(value: object, *, ascii_only: bool = False, indent: int | None = Non
     return "".join(letter if letter.isprintable() or letter == "\n" else json.dumps(letter)[1:-1] for letter in text)
 
 
-def from_json(text: str) -> Any:
-    """Parse the output of `to_json`, or any other JSON. Raises ValueError if it is invalid."""
+def from_json(text: str | bytes) -> Any:
+    """Parse the output of `to_json`, or any other JSON. Raises ValueError if it is invalid.
+
+    Bytes may be in UTF-8, UTF-16 or UTF-32.
+    """
     try:
         return json.loads(text, object_hook=_unmark)
+    except UnicodeDecodeError:
+        raise ValueError("the text is not UTF-8, and must be converted to it") from None
     except RecursionError:
         raise ValueError("the value is nested too deeply") from None
 

@@ -7,6 +7,7 @@ import tracemalloc
 import pytest
 
 from coord._consensus.machine.values import encode_value
+from coord._features.config.json_values import from_json
 from coord.cli.data import export_file
 from coord.cli.data.export_file import format_file, parse_file
 
@@ -16,6 +17,16 @@ from coord.cli.data.export_file import format_file, parse_file
 def test_round_trip(values, encoding):
     text = format_file(values, ascii_only=encoding == "ascii").replace("\n", "\r\n")
     assert parse_file(text.encode(encoding)) == {key: encode_value(value) for key, value in values.items()}
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_a_value_from_stdin_may_have_the_same_encodings(encoding):
+    assert from_json('"é"\r\n'.encode(encoding)) == "é"
+
+
+def test_a_value_in_a_code_page_is_refused():
+    with pytest.raises(ValueError, match="not UTF-8"):
+        from_json('"é"'.encode("cp1252"))
 
 
 def test_too_many_keys(monkeypatch):

@@ -187,12 +187,21 @@ def test_lists_with_line_breaks_and_a_trailing_comma(monkeypatch: pytest.MonkeyP
 
 
 @needs_toml
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "cp1252"])
-def test_files_in_common_encodings_are_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, encoding: str) -> None:
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
+def test_a_utf_8_file_is_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, encoding: str) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
     (tmp_path / "node.toml").write_text('# café\r\nmetrics = 9464\r\ndata_dir = "~/a"\r\n', encoding=encoding)
     found = read(COORD_CONFIG="~/node.toml")
     assert (found.metrics, found.data_dir) == ("9464", f"{tmp_path}/a")
+
+
+@needs_toml
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "cp1252"])
+def test_a_file_in_another_encoding_is_refused(tmp_path: Path, encoding: str) -> None:
+    (file := tmp_path / "node.toml").write_text('# café\r\ndata_dir = "/a"\r\n', encoding=encoding)
+    assert refusal(COORD_CONFIG=str(file)).endswith(
+        f"{file} is not valid TOML: line 1 is not UTF-8 text. Save the file as UTF-8."
+    )
 
 
 def test_huge_numbers_are_refused() -> None:

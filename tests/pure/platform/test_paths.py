@@ -59,6 +59,14 @@ def test_the_database_of_a_fence(home: Path) -> None:
     assert (home / "fence.db").exists()
 
 
-def test_the_password_file_of_etcd_as_powershell_writes_it(home: Path) -> None:
-    (home / "password").write_text("secret\r\n", encoding="utf-16")
-    assert parse("etcd://app@127.0.0.1?password_file=~/password").password == "secret"
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
+def test_the_password_file_of_etcd(home: Path, encoding: str) -> None:
+    (home / "password").write_text("sécret\r\n", encoding=encoding)
+    assert parse("etcd://app@127.0.0.1?password_file=~/password").password == "sécret"
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be"])
+def test_a_password_file_in_another_encoding_is_refused(home: Path, encoding: str) -> None:
+    (home / "password").write_text("secret", encoding=encoding)
+    with pytest.raises(coord.ConfigurationError, match=r"password'.* is not UTF-8 text\. Save the file as UTF-8\.$"):
+        parse("etcd://app@127.0.0.1?password_file=~/password")

@@ -56,7 +56,20 @@ def test_a_revocation_arrives_after_a_change_of_directory(tmp_path: Path, monkey
     assert rights(keys) == NO_PERMISSIONS
 
 
-def test_a_windows_code_page_is_accepted_in_comment_lines_only() -> None:
-    assert rights(load(f"# café\r\nclient w {CLIENT} read=a\r\n", "cp1252")) == Permissions(("a",), (), (), False)
-    with pytest.raises(ConfigurationError, match="allowed: line 3 is not UTF-8"):
-        load(f"# café\r\nclient w {CLIENT} read=café\r\n", "cp1252")
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
+def test_a_list_may_have_a_byte_order_mark_and_windows_line_ends(encoding: str) -> None:
+    keys = load(f"# café\r\nclient w {CLIENT} read=café\r\n", encoding)
+    assert rights(keys) == Permissions(("café",), (), (), False)
+
+
+@pytest.mark.parametrize(("encoding", "line"), [("cp1252", 2), ("utf-16", 1), ("utf-16-le", 1), ("utf-16-be", 1)])
+def test_a_list_in_another_encoding_is_refused(encoding: str, line: int) -> None:
+    with pytest.raises(ConfigurationError, match=f"allowed: line {line} is not UTF-8 text. Save the file as UTF-8"):
+        load(f"# café\r\nclient w {CLIENT}\r\n", encoding)
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be", "utf-32"])
+def test_a_key_in_another_encoding_is_refused(encoding: str) -> None:
+    Path("key").write_text("17" * 32, encoding=encoding)
+    with pytest.raises(ConfigurationError, match="key: line 1 is not UTF-8 text"):
+        Keys.load("key")

@@ -98,14 +98,13 @@ def test_a_key_from_a_kubernetes_secret(directory: Path) -> None:
     assert "users other than its owner" in as_other_user(LOAD, key)
 
 
-@pytest.mark.parametrize("coding", ["utf-8-sig", "utf-16"])
-def test_files_that_windows_has_saved(directory: Path, coding: str) -> None:
+def test_files_that_windows_has_saved(directory: Path) -> None:
     key, config = directory / "orders.key", directory / "coord.toml"
-    key.write_text("# ours\r\n" + "17" * 32 + "\r\n", encoding=coding)
+    key.write_text("# ours\r\n" + "17" * 32 + "\r\n", encoding="utf-8-sig")
     key.chmod(0o600)
     assert coord.Keys.load(str(key)).public == coord.Keys("17" * 32).public
     if sys.version_info >= (3, 11):
-        config.write_text(f'data_dir = "{directory}/d"\r\nname = "a"\r\n', encoding=coding)
+        config.write_text(f'data_dir = "{directory}/d"\r\nname = "a"\r\n', encoding="utf-8-sig")
         assert "a" in output("doctor", "--seconds", "0", "--config", str(config))
 
 

@@ -20,11 +20,14 @@ from coord._logs.logs import blocking_logger
 from coord._platform.clock import clock
 from coord._platform.spawn import SpawnError
 from coord._platform.threads import is_awaited
-from coord._process import stop_limits
 from coord.errors import CoordError
 
 #: `Log` needs a new thread, which an exit handler may be unable to start.
 _log = blocking_logger("coord.host")
+
+#: The member's process waits this long for the host's other processes to start their stops. A server signals its
+#: workers at about the same time, and without the wait each of them would take the member over in turn.
+_LINGER_SECONDS = 1.0
 
 
 class ElasticHost(Host):
@@ -54,7 +57,7 @@ class ElasticHost(Host):
         try:
             if self._presence is not None and not self._leaving.is_set() and not is_awaited():
                 self.attached(False)  # from now on the thread takes the member over if its process ends
-                self._await_departure(deadline, clock() + stop_limits.for_lingering(timeout))
+                self._await_departure(deadline, clock() + min(_LINGER_SECONDS, timeout / 10))
         finally:
             super().stop(max(0.0, deadline - clock()))
 

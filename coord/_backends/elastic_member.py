@@ -7,6 +7,7 @@ from contextlib import suppress
 from functools import partial
 
 from coord._backends import presence
+from coord._backends.member import before_final_step
 from coord._client.loop import Loop
 from coord._consensus.storage.directory import DataDirectory
 from coord._consensus.storage.retirement import retire
@@ -17,7 +18,6 @@ from coord._consensus.wire.frame import group_hash
 from coord._features.health import why_not_accepting, why_not_ready
 from coord._logs.logs import Log
 from coord._member.replica import Replica, member_of
-from coord._process import stop_limits
 from coord.errors import CoordError
 
 _log = Log("coord.host")
@@ -39,7 +39,7 @@ def leave_if_unused(loop: Loop, directory: str, timeout: float, end_session: boo
     """
     if timeout <= 0 or not loop.running or presence.is_in_use(directory):
         return
-    seconds = timeout - stop_limits.kept_for_final_step(timeout)
+    seconds = before_final_step(timeout)
     deadline, replica = loop.clock() + seconds, member_of(loop)
     elastic = replica.elastic
     assert elastic is not None

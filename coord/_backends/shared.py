@@ -32,7 +32,7 @@ from coord._logs.logs import Log
 from coord._platform.clock import clock
 from coord._platform.green_threads import is_gevent_patched
 from coord._platform.platforms import HAS_HELPER_PROCESSES, require_posix
-from coord._process import shutdown, stop_limits
+from coord._process import stop_limits
 from coord._settings.paths import expand_path
 from coord.errors import ConfigurationError, CoordError
 from coord.metrics import multiprocess_files
@@ -42,6 +42,12 @@ from coord.options import for_member
 
 _log = Log("coord.host")
 
+#: The share of the time for closing in which the host's member may transfer its Raft leadership.
+_HANDOVER_SHARE = 0.3
+#: The shares that the end of the session must leave for the member's stop, and for leaving an elastic group. An
+#: unresponsive group could otherwise use up all the time.
+_MEMBER_SHARE = 0.2
+_LEAVE_SHARE = 0.5
 
 MODES = ("auto", "thread", "process")
 
@@ -87,7 +93,7 @@ class SharedBackend(ClientBackend):
         self._stem = process or config.name
         self._has_name_of_member = False
         if config.voters:
-            self._host_class, self.stop_seconds = ElasticHost, stop_limits.LEAVE_SECONDS
+            self._host_class, self.is_elastic = ElasticHost, True
         self._host: Host | None = None
         #: The liveness lock. It shows the member when this process has exited, even if its PID is reused.
         self._liveness: LivenessLock | None = None
@@ -165,7 +171,7 @@ class SharedBackend(ClientBackend):
             super().begin_lifetime(max(0.0, deadline - clock()))
         except BaseException as error:
             stops_member = self._host.member is not None
-            self.end_lifetime(stop_limits.FAILED_START_SECONDS)
+            self.end_lifetime(stop_limits.CLOSE_SECONDS)
             if stops_member:
                 self._wanted.record_failed_start(error)
             raise
@@ -175,28 +181,29 @@ class SharedBackend(ClientBackend):
         selector = connection.selector
         if not isinstance(selector, ElasticSelector):
             return super()._await_attached(loop, deadline)
-        shutdown.register(self, leaves=True)
         # The group may form only after other hosts have started, so an answer from this host's process is enough.
         if super()._await_attached(loop, min(deadline, loop.clock() + self._caller.options.election_timeout[1])):
             return True
         return bool(loop.when(lambda: connection.address or selector.refusal, deadline))
 
-    def _close(self, timeout: float) -> None:
+    def _close(self, deadline: float, *, end_session: bool) -> None:
         host = self._host
         if host is None:
             self._stop_metrics()  # a forked child shows them before it attaches
             return
-        deadline = clock() + timeout
+        timeout = max(0.0, deadline - clock())
         try:
             host.begin_stop()
-            reserve = stop_limits.kept_for_member(timeout, is_elastic=bool(self.config.voters))
-            if not self.config.voters:  # an elastic member chooses its successor when it leaves
-                host.hand_over(stop_limits.for_handover(timeout))
-            super()._close(max(0.0, deadline - reserve - clock()))
+            if self.is_elastic:  # the member chooses its successor when it leaves
+                reserve = min(timeout, stop_limits.LEAVE_SECONDS) * _LEAVE_SHARE
+            else:
+                reserve = timeout * _MEMBER_SHARE
+                host.hand_over(timeout * _HANDOVER_SHARE)
+            super()._close(deadline - reserve, end_session=end_session)
         finally:
             host.stop(max(0.0, deadline - clock()))
             for lock in (self._liveness, self._user):
-                if lock is not None and self._work_over:
+                if lock is not None and end_session:
                     lock.release()
 
     def forget_lifetime(self, forked: bool) -> None:

@@ -1,8 +1,4 @@
-"""The progress of one coordinator's stop. `coord._features.finishing` takes the steps.
-
-Signal handlers call `stop`, so the record has no mutex, and its phase is derived from facts that are only ever set.
-The drain is the exception. It has its own flag, so that its end cannot undo a stop that has started meanwhile.
-"""
+"""The phase of one coordinator's stop. `coord._features.stopping.procedure` takes the steps."""
 
 from __future__ import annotations
 
@@ -25,32 +21,25 @@ class StopPhase(IntEnum):
 
 
 class StopState:
-    """The facts about a stop. Any thread may read or set them."""
+    """Any thread may read or change the phase. There is no mutex, because signal handlers call `stop`."""
 
     def __init__(self) -> None:
-        self.is_draining = False
-        self.is_finishing = False
-        self.is_closing = False
+        self.phase = StopPhase.RUNNING
         #: Set when the open blocks have been signalled. It is also set when the loop ends without a stop.
         self.signalled = ReentrantEvent()
-        #: When a plugin or an exit first waited for the work. A later `stop` continues that grace period.
-        self.grace_started_at: float | None = None
-        #: When the running work was first signalled. An exit waits for that work in several steps.
-        self.work_signalled_at: float | None = None
-        #: A wait for the work, or for the open blocks, has used up its time. Later steps do not repeat that wait.
-        self.has_work_timed_out = False
-        self.have_blocks_timed_out = False
 
     @property
-    def phase(self) -> StopPhase:
-        is_draining = self.is_draining  # read first, because the drain may end just after a stop has started
-        if self.is_closing:
-            return StopPhase.CLOSING
-        if self.is_finishing:
-            return StopPhase.FINISHING
-        return StopPhase.DRAINING if is_draining else StopPhase.RUNNING
+    def is_closing(self) -> bool:
+        return self.phase is StopPhase.CLOSING
 
-    @property
-    def is_ending_work(self) -> bool:
-        """Whether jobs, leader functions and shard functions must end, and no new ones may start."""
-        return self.phase >= StopPhase.DRAINING
+    def enter(self, phase: StopPhase) -> None:
+        """Enter `phase`, unless the stop has already passed it."""
+        self._move({each: max(each, phase) for each in StopPhase})
+
+    def end_drain(self) -> None:
+        """Return to RUNNING, unless a stop has started during the drain."""
+        self._move({each: each for each in StopPhase} | {StopPhase.DRAINING: StopPhase.RUNNING})
+
+    def _move(self, following: dict[StopPhase, StopPhase]) -> None:
+        # This statement calls no function, so neither a thread nor a signal handler can run within it.
+        self.phase = following[self.phase]

@@ -24,9 +24,10 @@ from coord._entry_points.opening import Opened
 from coord._features.calls.caller import Caller, CallerVar, HasCaller, caller_of
 from coord._features.coordinator import Coordinator, backend_of
 from coord._features.healthcheck import watch_health
+from coord._features.stopping import exits
 from coord._features.usage.callbacks import check_sync
 from coord._logs.logs import Log, warn_in_test
-from coord._process import frameworks, shutdown
+from coord._process import frameworks
 from coord._process.coordinators.serving import Serving
 from coord._settings import setting_warnings, variables
 from coord._settings.paths import expand_path
@@ -165,7 +166,7 @@ def from_env(
             guard.finders = [partial(_find_mistakes, given, settings), late.find_mistakes]
             guard.is_fallback = not variables.text("data_dir")
     caller.serving.set_argument(serve)
-    shutdown.exit_on_sigterm(stop_on_sigterm)
+    exits.exit_on_sigterm(stop_on_sigterm)
     caller.serving.explicit = True
     if healthcheck is not None:
         caller.at_each_start(partial(watch_health, here.session, healthcheck=healthcheck))

@@ -13,9 +13,9 @@ from coord._backends.shared import SharedBackend
 from coord._consensus.security.keys import Keys
 from coord._features.calls.caller import Caller
 from coord._features.coordinator import Coordinator
+from coord._features.stopping import exits
 from coord._features.usage.callbacks import check_sync
 from coord._platform.green_threads import is_gevent_patched
-from coord._process import shutdown
 from coord._text.strings import plain
 from coord.errors import ConfigurationError
 from coord.metrics.default_registry import GLOBAL_REGISTRY, Registry, Unset
@@ -132,7 +132,7 @@ class Node(Coordinator):
         if healthcheck is not None:
             check_sync(healthcheck, "healthcheck")
         name, group = plain(name), plain(group)
-        shutdown.exit_on_sigterm(stop_on_sigterm)
+        exits.exit_on_sigterm(stop_on_sigterm)
         config = MemberConfig(
             name=name,
             bind=bind,

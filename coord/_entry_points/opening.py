@@ -16,9 +16,9 @@ from coord._consensus.security.keys import Keys
 from coord._entry_points.client import Client
 from coord._features.calls.caller import Caller
 from coord._features.coordinator import Coordinator, bounded_timeout
+from coord._features.stopping import exits
 from coord._features.unserved import ask_group
 from coord._features.usage.callbacks import check_sync
-from coord._process import shutdown
 from coord._settings import setting_warnings
 from coord._text.strings import plain
 from coord.errors import ConfigurationError
@@ -156,7 +156,7 @@ class Opened(Client):
         if healthcheck is not None:
             check_sync(healthcheck, "healthcheck")
         config = MemberConfig(name=plain(name), group=plain(group), options=options_or_default(options), **member)
-        shutdown.exit_on_sigterm(stop_on_sigterm)
+        exits.exit_on_sigterm(stop_on_sigterm)
         if on_fork not in ("raise", "attach"):
             raise ConfigurationError(f'on_fork={on_fork!r}: expected "raise" or "attach"')
         Coordinator.__init__(self, Caller("", config.group, config.options, self.status))

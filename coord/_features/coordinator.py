@@ -36,6 +36,7 @@ from coord._features.recipes.shards.handle import Shards
 from coord._features.register import Decisions, Register
 from coord._features.session import Session
 from coord._features.signatures import Decorator, LeaderDecorator
+from coord._features.stopping import sigterm
 from coord._features.transactions.registry import Transactions
 from coord._features.transactions.retry import run_transaction
 from coord._features.transactions.three_phase import ThreePhaseTransaction
@@ -44,7 +45,7 @@ from coord._features.usage import guesses, misuse
 from coord._features.usage.arguments import timeout_seconds
 from coord._features.work import Wrapper, add_wrapper
 from coord._platform import forks
-from coord._process import server, sigterm
+from coord._process import server
 from coord.errors import ClosedError, ConfigurationError
 from coord.options import Options
 

@@ -25,7 +25,7 @@ from coord._features.usage import misuse
 from coord._features.usage.callbacks import check_ignored, discard, implementation, is_async, name_of
 from coord._logs import logs
 from coord._platform.threads import is_awaited
-from coord._process import shutdown
+from coord._process import exit_threads
 from coord._records.work import Work
 
 Wrapper = TypeVar("Wrapper", bound=Callable[[Work], AbstractContextManager[object]])
@@ -178,7 +178,7 @@ class WorkCall:
                     stack.callback(discard, work := finish(result))
                     wait(work)
 
-        shutdown.prepare_for_work()
+        exit_threads.prepare_for_work()
         try:
             copy_context().run(start)
         finally:

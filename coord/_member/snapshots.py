@@ -33,7 +33,6 @@ from coord._consensus.storage.base import SnapshotSink, Storage
 from coord._consensus.storage.volatile import VolatileStorage
 from coord._logs.logs import Log
 from coord._platform.gil import yield_gil
-from coord._process import stop_limits
 from coord.errors import StorageError
 from coord.options import Options
 
@@ -56,6 +55,8 @@ _DELIVERY_SECONDS = 0.02
 _LAST_ENTRIES = 2000
 _LAST_BYTES_PER_ENTRY = 400
 _LAST_BYTES = 8 << 20
+#: The final snapshot is abandoned after this long.
+_LAST_SECONDS = 0.25
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -242,7 +243,7 @@ class Snapshots:
         clients."""
         try:
             if self._needs_final_snapshot(self._core):
-                self._take_final(self._core, time.monotonic() + stop_limits.for_snapshot(timeout))
+                self._take_final(self._core, time.monotonic() + min(_LAST_SECONDS, timeout / 2))
         finally:
             self._storage.close()
 

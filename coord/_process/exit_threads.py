@@ -9,6 +9,7 @@ exit handler that waits for child processes, and so changes its order among the 
 
 from __future__ import annotations
 
+import os
 import sys
 import threading
 import time
@@ -18,28 +19,64 @@ from collections.abc import Callable
 # own hook. An import during the exit would fail.
 from concurrent.futures import thread as thread_pools
 from contextlib import suppress
-from typing import Any
+from typing import Any, TypeVar
 
 from coord._platform import forks
 from coord._platform.clock import clock
 from coord._platform.modules import imported
 from coord._process import stop_limits
 
+_T = TypeVar("_T")
+
 _POLL_SECONDS = 0.02
+
+#: The hook of `before_executors_close`, until it is known to precede the hook of process pools.
+_early_hook: Callable[[], None] | None = None
+#: When the first step of the exit started, by process ID.
+_first_step_at: dict[int, float] = {}
+
+
+def despite_duplicate_signals(step: Callable[[], _T]) -> _T:
+    """Call an idempotent step of the exit, and start it again if a duplicate of the stop signal interrupts it.
+
+    A signal to a process group reaches a worker directly, and again through its master. gunicorn's handler calls
+    `sys.exit(0)` each time. A later signal, a KeyboardInterrupt and a failure status still interrupt the step.
+    """
+    deadline = _first_step_at.setdefault(os.getpid(), clock()) + stop_limits.DUPLICATE_SECONDS
+    while True:
+        try:
+            return step()
+        except SystemExit as error:
+            if error.code not in (0, None) or clock() >= deadline:
+                raise
 
 
 def before_executors_close(hook: Callable[[], None]) -> None:
     """Call `hook` when the main thread has ended, while executors still accept work. Forked children inherit it."""
+    global _early_hook
+    _early_hook = hook
     with suppress(Exception):  # the exit has already started, or Python has no such hooks
         threading._register_atexit(hook)  # type: ignore[attr-defined]
 
 
-def preload_process_pools() -> None:
-    """Import process pools, which is impossible during the exit, unless that would reorder the exit handlers."""
+def precede_process_pools() -> None:
+    """Register the hook again if process pools have been imported, because the newest hook runs first."""
+    global _early_hook
+    if (hook := _early_hook) is not None and has_process_pools():
+        before_executors_close(hook)
+        _early_hook = None
+
+
+def prepare_for_work() -> None:
+    """Let the work that is about to start use process pools during the exit.
+
+    They cannot be imported by then, so import them now, unless that would reorder the exit handlers.
+    """
     if imported("multiprocessing.util") and not has_process_pools():
         # The import fails if this Python has no process pools, or if the exit has already started.
         with suppress(ImportError, RuntimeError), forks.importing("concurrent.futures.process"):
             import concurrent.futures.process  # noqa: F401
+    precede_process_pools()
 
 
 def has_process_pools() -> bool:

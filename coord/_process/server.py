@@ -17,6 +17,8 @@ recycling_postponed = gunicorn.recycling_postponed
 check_thread_support = uwsgi.check_thread_support
 scoped_start = uwsgi.scoped_start
 starting_threads = uwsgi.starting_threads
+# Only uWSGI's signal handlers can end a worker in the middle of its exit.
+begin_exit = uwsgi.begin_exit
 
 
 def is_recognized() -> bool:

@@ -20,7 +20,7 @@ from coord._client.remote.engine import Remote
 from coord._client.remote.member_selector import MemberSelector
 from coord._consensus.wire.frame import Identity
 from coord._features.coordinator import set_backend
-from coord._process import shutdown
+from coord._features.stopping import exits
 from coord.testing.hardware import StartArguments, address_of
 from coord.testing.process import SimProcess
 from coord.testing.random_streams import stream
@@ -228,7 +228,7 @@ class _Backend(ClientBackend):
 
     def begin_lifetime(self, timeout):
         super().begin_lifetime(timeout)
-        shutdown.unregister(self)  # at exit, a stop would wait for virtual time that no longer advances
+        exits.unregister(self)  # at exit, a stop would wait for virtual time that no longer advances
 
     def _stop_when_forgotten(self, loop):
         """Do nothing, because a simulated client is garbage collected together with its loop."""

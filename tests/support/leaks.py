@@ -22,7 +22,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from coord._client.loop import Loop
-from coord._process import shutdown
+from coord._features.stopping import exits
 
 #: Seconds within which a stopped thread or process must have ended.
 GRACE_SECONDS = 30.0
@@ -130,7 +130,7 @@ def register(config: pytest.Config) -> None:
 
 def _coordinators() -> list[Any]:
     """Return the running backends. Clients share a thread, so the threads alone would not identify a leaked client."""
-    backends = shutdown._started.all() + shutdown._leaving.all()
+    backends = exits._started.all()
     return [one for one in backends if type(loop := _loop_of(one)) is Loop and loop.running]
 
 

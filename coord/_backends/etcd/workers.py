@@ -13,9 +13,9 @@ from coord._backends.etcd.gateway import Gateway
 from coord._backends.etcd.retry import backoff
 from coord._client.loop import Loop
 from coord._client.wakeups import Wakeups
+from coord._features.stopping.exits import is_exiting
 from coord._logs.logs import Log
 from coord._platform.threads import awaited
-from coord._process.shutdown import is_exiting
 
 _log = Log("coord.net")
 

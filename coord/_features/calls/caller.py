@@ -16,6 +16,7 @@ from typing import Any, Generic, Literal, NoReturn, Protocol, TypeVar, runtime_c
 from coord._client.conditions import RESPONSE_SECONDS
 from coord._client.loop import Loop
 from coord._client.proposals import EXPIRED, WITHDRAWN, Maker
+from coord._client.stop_state import StopPhase
 from coord._client.view import ConfigReader, ConsensusView, GroupView
 from coord._consensus.machine.commands import WINDOW
 from coord._durations import in_seconds
@@ -222,7 +223,11 @@ class Caller:
 
     @property
     def is_ending_work(self) -> bool:
-        return (loop := self.loop) is not None and loop.stop_state.is_ending_work
+        return self.stop_phase >= StopPhase.DRAINING
+
+    @property
+    def stop_phase(self) -> StopPhase:
+        return StopPhase.RUNNING if (loop := self.loop) is None else loop.stop_state.phase
 
     @property
     def is_deferred(self) -> bool:

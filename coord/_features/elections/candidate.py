@@ -15,6 +15,7 @@ from functools import partial
 
 from coord._client.lock_request import LockRequest
 from coord._client.loop import Loop
+from coord._client.stop_state import StopPhase
 from coord._features.callables import ignoring_arguments
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.calls.last_transfer import record_transfer
@@ -309,7 +310,7 @@ class Candidate(Owner):
             if self not in candidates:
                 candidates.append(self)
         # After the registration, so that a concurrent stop either closes this candidate or is noticed here.
-        if (loop := self._caller.loop) is not None and loop.stop_state.is_closing:
+        if (loop := self._caller.loop) is not None and loop.stop_state.phase is StopPhase.CLOSING:
             check_acquire(self._caller, election_lock(self.name))
 
     def _attach(self, loop: Loop) -> None:

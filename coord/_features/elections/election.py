@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any, Literal, TypeVar
 
 from coord._client.loop import Loop
+from coord._client.stop_state import StopPhase
 from coord._consensus.machine.commands import OWNER_BYTES_MAX
 from coord._features.calls.caller import Caller, HasCaller, caller_of
 from coord._features.elections import endings
@@ -378,7 +379,7 @@ def is_campaigning(election: Election) -> bool:
 def is_closed(election: Election) -> bool:
     """Return whether the application has closed the candidate, or has started to stop its coordinator."""
     loop = election._campaign.loop
-    return election._candidate.is_closed or (loop is not None and loop.stop_state.is_finishing)
+    return election._candidate.is_closed or (loop is not None and loop.stop_state.phase >= StopPhase.FINISHING)
 
 
 def happened_to(election: Election) -> Happened:

@@ -14,6 +14,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
+from coord._client.stop_state import StopPhase
 from coord._client.view import without_retry_advice
 from coord._features.callables import Decorated, Guard
 from coord._features.calls.caller import Caller, CallerVar, Jobs
@@ -288,7 +289,7 @@ class JobInvocation:
         self._owner = owner
         self._jobs = self._caller.jobs
         with self._jobs.condition:
-            if self._caller.is_ending_work:
+            if self._caller.stop_phase >= StopPhase.DRAINING:
                 raise ClosedError(f"Job {self._shown_name} was not started, because the coordinator is stopping.")
             self._thread = threading.get_ident()
             self._jobs.threads[self] = self._thread

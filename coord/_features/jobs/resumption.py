@@ -15,6 +15,7 @@ from typing import NoReturn
 
 from coord._client.lease import LAPSED, REVOKED
 from coord._client.lock_request import GRANTED, LockRequest
+from coord._client.stop_state import StopPhase
 from coord._consensus.machine.commands import PRIORITY_MAX
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.jobs import rules
@@ -76,7 +77,10 @@ class RunHolds:
         self._forfeited = _FORFEITED.get(caller)
         stop = store.loop.stop_state
         self.losses = RunLosses(
-            store.loop, state_of(self.first).lease, lambda: stop.is_ending_work, takes_hold=not period.is_resumable
+            store.loop,
+            state_of(self.first).lease,
+            lambda: stop.phase >= StopPhase.DRAINING,
+            takes_hold=not period.is_resumable,
         )
         self._is_cancellable = False
         self._record = RunRecord({})

@@ -20,6 +20,7 @@ from contextlib import suppress
 from functools import partial
 
 from coord._client.loop import Loop
+from coord._client.stop_state import StopPhase
 from coord._consensus.machine.records import KeyRecord
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.config.followed import Followed, value_of
@@ -41,13 +42,15 @@ from coord._features.jobs.turn import State, Turn
 from coord._features.jobs.withdrawals import Withdrawals
 from coord._features.locks.hold import Hold
 from coord._logs.logs import Log
-from coord._process import stop_limits
 from coord._records.job_items import ANNOUNCED
 from coord._records.job_trigger import TRIGGERS, Trigger, read_trigger, triggered_job
 from coord._records.names import set_of, shown_job
 from coord._records.timetable import SERVING, period_key
 from coord._records.work import Work
 from coord.errors import CoordError
+
+#: How long a stop waits for the deletion of the keys of withdrawn timetables.
+_WITHDRAW_SECONDS = 2.0
 
 _log = Log("coord.jobs")
 
@@ -156,7 +159,7 @@ class Timer:
 
     @property
     def _stopping(self) -> bool:
-        return self._is_closed or self._loop.stop_state.is_ending_work or not self._loop.running
+        return self._is_closed or self._loop.stop_state.phase >= StopPhase.DRAINING or not self._loop.running
 
     def unserved(self) -> list[Work]:
         served = serving_workers(CoordinatorStore(self._caller), without=self._caller.owner)
@@ -183,7 +186,7 @@ class Timer:
 
         if not is_done():
             with suppress(CoordError):
-                loop.when(lambda: is_done() or None, min(deadline, loop.clock() + stop_limits.WITHDRAW_SECONDS))
+                loop.when(lambda: is_done() or None, min(deadline, loop.clock() + _WITHDRAW_SECONDS))
 
     def on_call(self, name: str, following: float) -> None:
         """Record that a schedule's function is being called. `following` is its next due time."""

@@ -14,6 +14,7 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
 
+from coord._client.stop_state import StopPhase
 from coord._features.calls.caller import Caller
 from coord._features.locks.closing import wait_for_update
 from coord._features.running import lost_terms
@@ -109,7 +110,7 @@ def _must_stop(work: RunningWork, hold: WorkHold) -> bool:
 
 def _error_of(hold: WorkHold) -> CoordError:
     remedy = "Let this error end the function, or catch it to clean up."
-    if isinstance(caller := hold.caller, Caller) and caller.is_ending_work:
+    if isinstance(caller := hold.caller, Caller) and caller.stop_phase >= StopPhase.DRAINING:
         return ClosedError(f"The iteration was interrupted, because {caller.name!r} is stopping. {remedy}")
     state = "was lost" if hold.was_lost else "is being given up"
     return LeadershipLost(f"The iteration was interrupted, because {hold.subject} {state}. {remedy}")

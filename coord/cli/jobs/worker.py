@@ -17,17 +17,18 @@ import time
 from contextlib import suppress
 
 from coord._backends.control.errors import FAILED, OK, USAGE, CommandError
-from coord._features import finishing
+from coord._client.stop_state import StopPhase
 from coord._features.calls.caller import caller_of
 from coord._features.coordinator import Coordinator
-from coord._features.locks.closing import end_blocks, exempt_enclosing
+from coord._features.locks.closing import exempt_enclosing
+from coord._features.stopping import procedure
 from coord._logs import logs
 from coord._platform import forks, green_threads
 from coord._platform.clock import clock
 from coord._platform.signals import TERMINATION, available, die_of
 from coord._process import frameworks
 from coord._process.exit_threads import application_threads
-from coord._process.stop_limits import GRACE_SECONDS, for_closing_worker
+from coord._process.stop_limits import FINAL_SECONDS, GRACE_SECONDS, LEAVE_SECONDS
 from coord._process.who_serves import Evidence
 from coord.aio.bridge import bind_handles, spawn
 from coord.cli.flags import seconds
@@ -204,10 +205,9 @@ class _Worker:
         failure = None if self._has_signal else serving.exception()
         _log.info("%s is stopping. Running work has %g s to finish.", here.name, self._grace)
         self._deadline = deadline = clock() + self._grace
-        if (caller := caller_of(here)).has_started:
-            finishing.finish(caller, self._grace)
-            end_blocks(caller, deadline)
-        here.stop(for_closing_worker(deadline - clock()))
+        procedure.advance([caller_of(here)], StopPhase.CLOSING, self._grace)
+        # Without a majority, closing would use up a long `--grace`.
+        here.stop(min(max(FINAL_SECONDS, deadline - clock()), LEAVE_SECONDS))
         spawn(lambda: _exit_after_grace(deadline, OK if failure is None else FAILED))
         if failure is not None:
             raise failure

@@ -1,48 +1,151 @@
-"""The time limits of a stop, in seconds. Deployments have tuned their own timeouts to these values."""
+"""The times of a stop, in seconds. Deployments have tuned their own timeouts to them.
+
+The procedure runs on a clock that only its waits advance, and closing takes all the time that it gets.
+"""
+
+import math
+from types import SimpleNamespace
 
 import pytest
 
-from coord._process import stop_limits
+from coord._client.stop_state import StopPhase, StopState
+from coord._features.calls.caller import Jobs
+from coord._features.locks import closing
+from coord._features.stopping import procedure, reports
+from coord._process import exit_threads, stop_limits
 
-#: Each expression, with its results for each of `TIMES` as t.
-TIMES = (0, 0.5, 5, 19, 60)
-TABLE = {
-    "grace(waited=t)": (20, 19.5, 15, 2, 2),
-    "for_calls(grace_seconds=t)": (0, 0.25, 2.5, 9.5, 30),
-    "for_call(lock_delay=t)": (2, 2, 2.5, 9.5, 30),
-    "for_closing(timeout=None, elapsed=t, default=CLOSE_SECONDS)": (5, 5, 5, 5, 5),
-    "for_closing(timeout=None, elapsed=t, default=LEAVE_SECONDS)": (20, 19.5, 15, 5, 5),
-    "for_closing(timeout=10, elapsed=t, default=CLOSE_SECONDS)": (10, 9.5, 5, 1, 1),
-    "for_closing(timeout=t, elapsed=t, default=CLOSE_SECONDS)": (0, 0.5, 1, 1, 1),
-    "for_closing_worker(grace_left=t)": (1, 1, 5, 19, 20),
-    "for_aborted_start(timeout=t)": (0.5, 0.5, 5, 19, 60),
-    "for_handover(timeout=t)": (0, 0.15, 1.5, 5.7, 18),
-    "kept_for_member(timeout=t, is_elastic=False)": (0, 0.1, 1, 3.8, 12),
-    "kept_for_member(timeout=t, is_elastic=True)": (0, 0.25, 2.5, 9.5, 10),
-    "for_lingering(timeout=t)": (0, 0.05, 0.5, 1, 1),
-    "for_clients(timeout=t)": (0, 0.25, 2, 2, 2),
-    "for_demotion(timeout=t)": (0, 0.3, 3, 11.4, 36),
-    "kept_for_final_step(timeout=t)": (0, 0.1, 1, 1, 1),
-    "for_snapshot(timeout=t)": (0, 0.25, 0.25, 0.25, 0.25),
-}
-FIXED = {
-    "for_closing_at_exit(has_elastic_member=False)": 5,
-    "for_closing_at_exit(has_elastic_member=True)": 2.5,
-    "for_aborted_start(timeout=None)": 20,
-    "DAEMON_SECONDS": 2,
-    "WITHDRAW_SECONDS": 2,
-    "IDLE_CLIENT_SECONDS": 0.1,
-    "FAILED_START_SECONDS": 5,
-    "DUPLICATE_SECONDS": 1,
-    "EXECUTOR_SECONDS": 3,
-    "CHILDREN_SECONDS": 30,
-}
+NEVER = math.inf
 
 
-@pytest.mark.parametrize("expression", TABLE)
-def test_a_limit_that_depends_on_a_time(expression):
-    assert [eval(expression, {**vars(stop_limits), "t": t}) for t in TIMES] == pytest.approx(TABLE[expression])
+class Clock:
+    now = 0.0
+
+    def __call__(self):
+        return self.now
+
+    def wait(self, end, deadline):
+        """Wait until `end` or `deadline`, and return whether `end` has come."""
+        self.now = max(self.now, min(end, deadline))
+        return self.now >= end
+
+
+class Backend(procedure.Stoppable):
+    """A coordinator whose work and whose open block end at the given times."""
+
+    #: When closing ended, and whether it ended the session.
+    closed = None
+
+    def __init__(self, clock, *, work=0, block=0, is_elastic=False):
+        self._clock = clock
+        self.is_elastic = is_elastic
+        loop = SimpleNamespace(clock=clock, stop_state=StopState())
+        self._caller = SimpleNamespace(
+            has_started=True,
+            loop=loop,
+            running_loop=lambda: loop,
+            lifecycle=SimpleNamespace(stop=self.end_lifetime),
+            jobs=Jobs(),
+            _lifetime_values={},
+            _lasting_values={},
+            work=work,
+            block=block,
+        )
+
+    def begin_lifetime(self, timeout):
+        pass
+
+    def _close(self, deadline, *, end_session):
+        self._clock.wait(NEVER, deadline)
+        self.closed = (self._clock(), end_session)
+
+
+@pytest.fixture
+def clock(monkeypatch):
+    clock = Clock()
+    monkeypatch.setattr(procedure, "clock", clock)
+    monkeypatch.setattr(procedure, "exit_started_at", {})
+    monkeypatch.setattr(exit_threads, "_first_step_at", {})
+    monkeypatch.setattr(procedure._Stop, "_has_work_ended", lambda stop: clock.wait(stop.caller.work, stop._deadline))
+    monkeypatch.setattr(closing, "await_blocks", lambda caller, end: set() if clock.wait(caller.block, end) else {"l"})
+    for name in ("exempt_enclosing", "await_calls", "signal_blocks"):
+        monkeypatch.setattr(closing, name, lambda *arguments: None)
+    for name in ("log_unfinished_jobs", "warn_about_blocks"):
+        monkeypatch.setattr(reports, name, lambda *arguments, **keywords: None)
+    return clock
+
+
+def exit_process(*backends):
+    procedure.advance_for_exit(backends, StopPhase.DRAINING)
+    procedure.advance_for_exit(backends, StopPhase.FINISHING)
+    procedure.stop_for_exit(lambda: backends)
+    return [backend.closed for backend in backends]
+
+
+@pytest.mark.parametrize(
+    ("timeout", "coordinator", "closed"),
+    [
+        (None, {}, (5, True)),
+        (None, {"work": 8, "block": 12}, (17, True)),
+        (None, {"work": NEVER}, (25, False)),
+        (None, {"work": 8, "block": NEVER}, (25, False)),
+        (None, {"work": 8, "is_elastic": True}, (20, True)),
+        (None, {"work": 19, "is_elastic": True}, (24, True)),
+        (60, {"work": 30}, (60, True)),
+        (10, {"work": NEVER, "block": NEVER}, (11, False)),
+        (0.5, {"block": NEVER}, (1, False)),
+        (0, {"work": NEVER}, (0, False)),
+    ],
+)
+def test_a_stop(clock, timeout, coordinator, closed):
+    backend = Backend(clock, **coordinator)
+    backend.stop(timeout)
+    assert backend.closed == closed
+
+
+@pytest.mark.parametrize(
+    ("coordinator", "closed"),
+    [
+        ({"work": 8, "block": NEVER}, (25, False)),
+        ({"work": NEVER}, (25, False)),
+        ({"work": NEVER, "block": NEVER}, (27, False)),
+    ],
+)
+def test_a_stop_after_a_plugin(clock, coordinator, closed):
+    backend = Backend(clock, **coordinator)
+    procedure.advance([backend._caller], StopPhase.FINISHING, 20)
+    backend.stop()
+    assert backend.closed == closed
+
+
+@pytest.mark.parametrize(
+    ("coordinator", "closed"),
+    [
+        ({}, (5, True)),
+        ({"work": 5, "block": NEVER}, (25, False)),
+        ({"work": 21}, (26, True)),
+        ({"work": NEVER}, (27, False)),
+        ({"work": NEVER, "block": NEVER}, (29, False)),
+        ({"work": 8, "is_elastic": True}, (20, True)),
+    ],
+)
+def test_an_exit(clock, coordinator, closed):
+    assert exit_process(Backend(clock, **coordinator)) == [closed]
+
+
+def test_the_coordinators_of_an_exit_share_both_deadlines(clock):
+    stuck = [Backend(clock, work=NEVER, block=NEVER) for _ in range(3)]
+    assert exit_process(*stuck, Backend(clock)) == [(29, False)] * 3 + [(29, True)]
+
+
+def test_an_elastic_group_and_another_group_share_the_time_for_closing(clock):
+    assert exit_process(Backend(clock, is_elastic=True), Backend(clock, work=20)) == [(25, True), (22.5, True)]
+
+
+def test_a_coordinator_that_starts_during_an_exit_is_stopped_too(clock):
+    first, late = Backend(clock, work=3), Backend(clock)
+    procedure.stop_for_exit(lambda: [first, late] if clock() else [first])
+    assert late.closed == (8, True)
 
 
 def test_the_fixed_limits():
-    assert {expression: eval(expression, {**vars(stop_limits)}) for expression in FIXED} == FIXED
+    assert (stop_limits.DAEMON_SECONDS, stop_limits.DUPLICATE_SECONDS, stop_limits.EXECUTOR_SECONDS) == (2, 1, 3)

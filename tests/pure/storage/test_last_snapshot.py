@@ -18,7 +18,6 @@ from coord._consensus.storage.volatile import VolatileStorage
 from coord._member import snapshots
 from coord._member.replica import Replica
 from coord._member.snapshots import Snapshots
-from coord._process import stop_limits
 from coord.options import Options
 from coord.testing.memory_disk import MemoryDisk
 from support.disk_faults import crash_states
@@ -31,7 +30,7 @@ ENOUGH = snapshots._LAST_ENTRIES
 @pytest.fixture(autouse=True)
 def no_snapshot_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let the final snapshot finish, however busy the machine is."""
-    monkeypatch.setattr(stop_limits, "SNAPSHOT_SECONDS", 1e9)
+    monkeypatch.setattr("coord._member.snapshots._LAST_SECONDS", 1e9)
 
 
 def stop(

@@ -14,6 +14,7 @@ import pytest
 
 import coord
 import coord.aio
+from coord._client.stop_state import StopPhase
 from coord._features.jobs.invocation import JobInvocation
 from coord._features.jobs.store import CoordinatorStore
 from support.node_group import STEADY
@@ -210,7 +211,7 @@ def test_stop_waits_for_a_running_job_and_starts_no_other(node: coord.Node, here
         hanging = Hanging(here)
         task = await hanging.start()
         stopping = asyncio.ensure_future(here.stop(MAX_WAIT))
-        await asyncio.to_thread(until, lambda: here.caller.is_ending_work)
+        await asyncio.to_thread(until, lambda: here.caller.stop_phase >= StopPhase.DRAINING)
         with pytest.raises(coord.ClosedError, match="was not started"):
             await here.once("other", key="monday")(asyncio.sleep)(0)
         assert not stopping.done()
@@ -235,7 +236,9 @@ def test_stop_after_the_event_loop_waits_for_the_record(
 
     run(main())
     caller = here.caller
-    opener = threading.Thread(target=lambda: (until(lambda: caller.is_ending_work), gate.opened.set()))
+    opener = threading.Thread(
+        target=lambda: (until(lambda: caller.stop_phase >= StopPhase.DRAINING), gate.opened.set())
+    )
     opener.start()
     node.stop(MAX_WAIT)
     opener.join()

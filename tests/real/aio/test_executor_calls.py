@@ -10,6 +10,7 @@ from contextlib import asynccontextmanager, suppress
 import pytest
 
 import coord
+from coord._client.stop_state import StopPhase
 from coord._features.calls.caller import caller_of
 from coord._features.jobs import operations
 from coord._features.jobs.store import CoordinatorStore
@@ -262,7 +263,7 @@ def test_a_job_that_returns_during_a_stop_counts_although_its_thread_sees_stoppi
             @here.once("mail", key="k")
             async def job(hold):
                 child = asyncio.create_task(asyncio.to_thread(poll, hold))
-                await soon(lambda: here.sync._caller.is_ending_work)
+                await soon(lambda: here.sync._caller.stop_phase >= StopPhase.DRAINING)
                 await cancel(child)
                 return "fallback"
 

@@ -19,7 +19,6 @@ from coord._member import snapshots
 from coord._member.replica import member_of
 from coord._platform.clock import clock
 from coord._platform.threads import Waiter
-from coord._process import stop_limits
 from support.node_group import QUICK, STEADY, Group, converged
 from support.process_resources import coord_threads, needs_proc, open_files, run
 from support.waiting import MAX_WAIT, until
@@ -472,7 +471,7 @@ def test_nodes_of_different_groups_share_a_process(directory: str) -> None:
 
 
 def test_after_a_clean_stop_nothing_is_applied_again(directory: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(stop_limits, "SNAPSHOT_SECONDS", MAX_WAIT)
+    monkeypatch.setattr("coord._member.snapshots._LAST_SECONDS", MAX_WAIT)
     options = coord.Options(snapshot_entries=1 << 20, history_revisions=0)
     node = coord.Node(data_dir=f"{directory}/data", options=options, registry=None).start()
     for future in [node.config.put_async("k", number) for number in range(snapshots._LAST_ENTRIES)]:

@@ -23,7 +23,6 @@ from coord._consensus.storage.directory import read_identity
 from coord._consensus.storage.files import OsFiles
 from coord._consensus.storage.retirement import PREVIOUS
 from coord._consensus.storage.seen_group import has_seen_group
-from coord._process import stop_limits
 from real.elastic.fleet import python_environment
 from real.health.hosts import get
 from support.command_line import error_line, run
@@ -94,7 +93,7 @@ def hosts() -> Iterator[Hosts]:
 @pytest.fixture
 def no_linger(monkeypatch: pytest.MonkeyPatch) -> None:
     """For tests that stop a host's processes one by one, because each would needlessly wait for the others to stop."""
-    monkeypatch.setattr(stop_limits, "LINGER_SECONDS", 0.0)
+    monkeypatch.setattr("coord._backends.elastic_host._LINGER_SECONDS", 0.0)
 
 
 def members(handle: coord.Coordinator) -> dict[str, bool]:
@@ -226,8 +225,8 @@ def test_a_node_follows_a_group_whose_other_members_are_all_replaced(hosts: Host
 
 
 SCRIPT = """
-import sys, coord, coord._process.shutdown
-coord._process.stop_limits.EXIT_CLOSE_SECONDS = 0.0
+import sys, coord, coord._process.stop_limits
+coord._process.stop_limits.CLOSE_SECONDS = 0.0
 coord._process.stop_limits.LEAVE_SECONDS = 60.0
 here = coord.open("c", **{arguments!r}, options=coord.{options!r}, mode="thread", stop_on_sigterm=True, timeout=60)
 sys.stdin.read()

@@ -17,12 +17,12 @@ from contextlib import suppress
 from functools import partial
 
 import coord
+import coord._backends.host
 import coord.aio
 import coord.aio.bridge
 from coord._features.calls.caller import caller_of
 from coord._features.elections import decorators
 from coord._features.jobs import triggers
-from coord._process import stop_limits
 from coord._process.coordinators import lifecycle
 from coord._records.job_trigger import TRIGGERS, read_trigger
 from real.events import table
@@ -303,7 +303,7 @@ def raise_limits():
     for module, name, value in (
         (coord.aio.bridge, "THREADS", 1000),
         (decorators, "_FIRST_SECONDS", LONG),
-        (stop_limits, "CLIENTS_SECONDS", LONG),
+        (coord._backends.host, "_CLIENTS_SECONDS", LONG),
         (triggers, "_ANNOUNCE_SECONDS", LONG),
         (triggers, "_START_SECONDS", LONG),
     ):

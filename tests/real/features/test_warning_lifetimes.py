@@ -9,6 +9,7 @@ from unittest import mock
 import pytest
 
 import coord
+from coord._client.stop_state import StopPhase
 from coord._features.calls.caller import caller_of
 from coord._features.calls.local_view import LocalView
 from coord._features.elections.candidate import Candidate
@@ -137,7 +138,7 @@ def test_a_loop_that_returns_early_is_logged_again_after_a_fork_but_not_after_a_
 
 
 def denied_announcement():
-    caller = mock.Mock(options=STEADY, is_ending_work=False)
+    caller = mock.Mock(options=STEADY, stop_phase=StopPhase.RUNNING)
     announcer = Announcer(caller, mock.Mock(clock=lambda: 0.0), dict, lambda: None)
     return lambda: announcer._on_error(coord.AuthenticationError("denied"), 0)
 

@@ -9,9 +9,10 @@ import pytest
 
 import coord
 import coord.aio
-from coord._features import finishing
+from coord._client.stop_state import StopPhase
 from coord._features.calls.caller import caller_of
 from coord._features.locks import closing
+from coord._features.stopping import procedure
 from coord._process import stop_limits
 from support import server
 from support.node_group import STEADY
@@ -266,20 +267,26 @@ def test_a_long_lock_delay_leaves_half_of_the_grace_period_to_the_teardown(here,
     waits = []
     with monkeypatch.context() as patch:
         patch.setattr(closing, "_should_wait", lambda caller, calls, end: waits.append(end - caller.loop.clock()))
-        with finishing.draining(caller) as wait:
-            wait(20)
-        finishing.finish(caller, 20)
+        procedure.advance([caller], StopPhase.DRAINING, 20)
+        procedure.advance([caller], StopPhase.FINISHING, 20)
     assert len(waits) == 2 and max(waits) <= 10
 
 
 @pytest.mark.parametrize("is_stopped", [False, True])
-def test_the_end_of_a_drain_admits_jobs_again_unless_a_stop_has_started(here, is_stopped):
+def test_the_end_of_a_drain_admits_jobs_again_unless_a_stop_has_started(here, monkeypatch, is_stopped):
     job = here.once("job", key=lambda: "key")(lambda: "ran")
-    with finishing.draining(caller_of(here)):
+    callers = [caller_of(here)]
+
+    def during_drain(caller, deadline):
+        patch.undo()
         with pytest.raises(coord.ClosedError):
             job()
         if is_stopped:
-            finishing.begin_finishing(caller_of(here))  # as a signal handler's `stop` does
+            procedure.advance(callers, StopPhase.FINISHING)  # as a signal handler's `stop` does
+
+    with monkeypatch.context() as patch:
+        patch.setattr(closing, "await_calls", during_drain)
+        procedure.advance(callers, StopPhase.DRAINING)
     if is_stopped:
         with pytest.raises(coord.ClosedError):
             job()
@@ -374,8 +381,8 @@ def test_a_stop_continues_the_grace_period_of_a_plugin(here, pool, gate, monkeyp
     caller = caller_of(here)
     call = pool.submit(in_statement, here, gate)
     assert gate.reached.wait(MAX_WAIT)
-    finishing.finish(caller, ENDLESS)
-    caller.loop.stop_state.grace_started_at -= ENDLESS
+    procedure.advance([caller], StopPhase.FINISHING, ENDLESS)
+    procedure._PROGRESS.get(caller).started_at -= ENDLESS
     assert is_free(here, "teardown")
     pool.submit(here.stop).result(MAX_WAIT)
     assert not call.done()

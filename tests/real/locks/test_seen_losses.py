@@ -14,6 +14,7 @@ from unittest import mock
 import pytest
 
 import coord
+from coord._client.stop_state import StopPhase
 from coord._features.calls.caller import caller_of
 from coord._features.calls.revocation import revoke
 from coord._features.locks import leader_watches
@@ -106,7 +107,7 @@ def as_job(scene):
         scene.lose(hold)
         scene.lose_the_rest()
         pool.submit(here.stop)
-        until(lambda: caller_of(here).is_ending_work)
+        until(lambda: caller_of(here).stop_phase >= StopPhase.DRAINING)
         scene.show(hold, lambda: None)
 
     with ThreadPoolExecutor(1) as pool:

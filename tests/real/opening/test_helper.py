@@ -27,7 +27,6 @@ from coord._consensus.wire.client_messages import DRAIN
 from coord._member.clients.queries import QueryService
 from coord._platform import gil, spawn
 from coord._platform.processes import open_process, this_process
-from coord._process import stop_limits
 from real.opening.fixtures import Opener
 from real.opening.harness import SMALL, ManyProcesses
 from real.opening.helper_processes import gone, serves_while_the_gil_is_held
@@ -142,7 +141,7 @@ def test_register_writes_keep_their_outcomes_while_the_member_moves(opened, monk
 
 @pytest.mark.parametrize("mode", ["thread", pytest.param("process", marks=pytest.mark.slow)])
 def test_register_writes_keep_their_outcomes_while_the_owner_stops(opened, monkeypatch, mode):
-    monkeypatch.setattr(stop_limits, "CLIENTS_SECONDS", MAX_WAIT)
+    monkeypatch.setattr("coord._backends.host._CLIENTS_SECONDS", MAX_WAIT)
     owner = opened("a", mode=mode)
     other = opened("a", mode="thread")
     counts = dict.fromkeys("abcd", 0)
@@ -171,7 +170,7 @@ def test_a_silent_worker_does_not_hold_up_the_owners_stop(opened, monkeypatch, h
 
     handle = QueryService.handle
     monkeypatch.setattr(QueryService, "handle", ignore_confirmation)
-    monkeypatch.setattr(stop_limits, "CLIENTS_SECONDS", 10 * MAX_WAIT)
+    monkeypatch.setattr("coord._backends.host._CLIENTS_SECONDS", 10 * MAX_WAIT)
     owner = opened("a", mode="thread")
     other = opened("a", mode="thread")
     if has_written:

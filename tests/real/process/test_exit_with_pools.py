@@ -14,7 +14,9 @@ pytestmark = pytest.mark.newest
 BEGIN = """
 import asyncio, atexit, multiprocessing, os, sys, tempfile, threading, time
 import coord
-from coord._process import exit_threads, shutdown, stop_limits
+from coord._client.stop_state import StopPhase
+from coord._features.stopping import procedure, reports
+from coord._process import exit_threads, stop_limits
 stop_limits.GRACE_SECONDS = 100.0
 started = threading.Event()
 
@@ -23,7 +25,7 @@ def connect():
 
 def wait_for_exit(here):
     started.set()
-    while not here._caller.is_ending_work:
+    while here._caller.stop_phase is StopPhase.RUNNING:
         time.sleep(0.01)
 """
 POOLS = """
@@ -174,24 +176,23 @@ started.wait()
         ("atexit.register(here.stop)", 1),
         pytest.param("", 1, marks=slow),
         pytest.param("here.stop(0.1)", 0, marks=slow),
-        pytest.param("finishing.finish(here._caller, 0.1)", 0, marks=slow),
+        pytest.param("procedure.advance([here._caller], StopPhase.FINISHING, 0.1)", 0, marks=slow),
     ],
 )
 def test_a_stuck_run_gets_at_most_one_grace_period(tmp_path, ending, long_waits):
     program = """
-from coord._features import finishing
 stop_limits.LAST_SECONDS = 0.1
-await_work = finishing._await_work
-clock = shutdown.clock
+has_work_ended = procedure._Stop._has_work_ended
+clock = procedure.clock
 
-def skip_long_waits(caller, deadline):
-    if deadline < clock() + 10:
-        return await_work(caller, deadline)
+def skip_long_waits(stop):
+    if stop._deadline < clock() + 10:
+        return has_work_ended(stop)
     print("waited")
-    shutdown.clock = lambda: clock() + 100
+    procedure.clock = lambda: clock() + 100
     return False
 
-finishing._await_work = skip_long_waits
+procedure._Stop._has_work_ended = skip_long_waits
 here = connect()
 here.schedule("export", "@yearly", immediately=True)(lambda: (started.set(), time.sleep(1000)))
 started.wait()
@@ -450,7 +451,7 @@ def test_a_supervisor_whose_main_thread_has_ended_warns_that_its_work_has_stoppe
     program = f"""
 import logging
 from coord._logs import logs
-stop_limits.CHILDREN_SECONDS = 0.0
+reports._CHILDREN_SECONDS = 0.0
 logging.basicConfig(stream=sys.stdout)
 context = multiprocessing.get_context("fork")
 may_end = context.Event()

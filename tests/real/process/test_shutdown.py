@@ -19,8 +19,8 @@ pytestmark = pytest.mark.newest
 #: The raised shutdown timeout allows for a slow machine.
 BEGIN = """
 import os, signal, sys, threading, time
-import coord, coord._process.shutdown
-coord._process.stop_limits.EXIT_CLOSE_SECONDS = 60.0
+import coord, coord._process.stop_limits
+coord._process.stop_limits.CLOSE_SECONDS = 60.0
 options = coord.Options(wal_segment_bytes=65536, session_ttl=300)
 modes = sys.argv[2:]
 heres = [coord.open(mode, data_dir=os.path.join(sys.argv[1], mode), mode=mode, options=options) for mode in modes]
@@ -106,7 +106,7 @@ def test_sessions_are_closed_at_exit(tmp_path: Path, ending: str, modes: Sequenc
 
 
 def test_an_exit_that_runs_out_of_time_warns_about_its_locks(tmp_path):
-    code = "coord._process.stop_limits.EXIT_CLOSE_SECONDS = 0.0\ncoord._client.loop._FLUSH_SECONDS = 60.0"
+    code = "coord._process.stop_limits.CLOSE_SECONDS = 0.0\ncoord._client.loop._FLUSH_SECONDS = 60.0"
     done = end(tmp_path, ["thread"], code, 0)
     assert done.stderr.count("stopped before the group confirmed the release of its locks") == 1, done.stderr
 
@@ -114,7 +114,8 @@ def test_an_exit_that_runs_out_of_time_warns_about_its_locks(tmp_path):
 def test_an_exit_allows_as_long_for_closing_as_stop_does():
     code = """
 import coord
-from coord._process import shutdown, stop_limits
+from coord._features.stopping import procedure
+from coord._process import stop_limits
 node = coord.Node(registry=None)
 node.start()
 stop = node._backend.stop
@@ -122,7 +123,7 @@ def record(timeout):
     print(timeout, stop_limits.CLOSE_SECONDS)
     stop(timeout)
 node._backend.stop = record
-shutdown.clock = lambda: 0.0
+procedure.clock = lambda: 0.0
 """
     done = run_forked("-c", code)
     at_exit, in_stop = done.stdout.split()

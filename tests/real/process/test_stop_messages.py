@@ -12,10 +12,11 @@ import pytest
 
 import coord
 import coord.aio
-from coord._features import finishing
+from coord._client.stop_state import StopPhase
 from coord._features.calls.caller import caller_of
 from coord._features.jobs.recorder import RunRecorder
 from coord._features.jobs.stacks import stack_of
+from coord._features.stopping import procedure
 from coord._logs import logs
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT
@@ -107,9 +108,8 @@ def test_each_step_of_an_exit_logs_the_whole_wait(caplog) -> None:
         node.on_leader(lambda: work())
         pool.submit(node.once("export", key="today")(work))
         started.wait(MAX_WAIT)
-        with finishing.draining(caller_of(node)) as wait:
-            wait(0.6)
-        finishing.finish(caller_of(node), 0.1)
+        procedure.advance([caller_of(node)], StopPhase.DRAINING, 0.6)
+        procedure.advance([caller_of(node)], StopPhase.FINISHING, 0.1)
         may_end.set()
     for part in ("did not stop within", "did not finish within"):
         assert float(re.search(r"within ([\d.]+) s", messages(caplog, part)[-1])[1]) >= 0.6
@@ -130,9 +130,8 @@ def test_a_job_that_only_waits_for_the_group_is_not_called_running(caplog, monke
     with coord.Node(registry=None, options=STEADY) as node, ThreadPoolExecutor() as pool:
         pool.submit(node.once("export", key="today")(lambda: None))
         assert is_waiting.wait(MAX_WAIT)
-        with finishing.draining(caller_of(node)) as wait:
-            wait(0.1)
-        finishing.finish(caller_of(node), 0.1)
+        procedure.advance([caller_of(node)], StopPhase.DRAINING, 0.1)
+        procedure.advance([caller_of(node)], StopPhase.FINISHING, 0.1)
         may_record.set()
     assert len(messages(caplog, "whose functions are not running: export")) == 2
     assert len(messages(caplog, "To wait longer")) == 2, "the group is available, so no outage is to blame"

@@ -5,10 +5,11 @@ from contextlib import suppress
 import pytest
 
 import coord
+from coord._client.stop_state import StopPhase
 from coord._features.calls.caller import caller_of
-from coord._features.finishing import finish
 from coord._features.jobs.listing import find_job
 from coord._features.jobs.store import CoordinatorStore
+from coord._features.stopping import procedure
 from simulated.jobs.clients import ClientDeployment
 from simulated.jobs.deployment import NOON
 from simulated.jobs.outages import Outage
@@ -127,7 +128,7 @@ def test_the_log_asks_a_function_to_stop_only_if_it_is_still_running(site, secon
 def test_a_stop_in_an_outage_does_not_advise_a_longer_wait(site, caplog):
     call(site, "b", 2)
     site.kill_member("a")
-    finish(caller_of(site["b"]), 20)
+    procedure.advance([caller_of(site["b"])], StopPhase.FINISHING, 20)
     assert "the group has not confirmed the records" in caplog.text and "To wait longer" not in caplog.text
 
 

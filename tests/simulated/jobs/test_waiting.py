@@ -11,16 +11,17 @@ from itertools import pairwise
 import pytest
 
 import coord
+from coord._client.stop_state import StopPhase
 from coord._features.calls.caller import caller_of
 from coord._features.calls.local_view import LocalView
 from coord._features.calls.remote_view import RemoteView
 from coord._features.config.config_map import ConfigMap
-from coord._features.finishing import begin_finishing
 from coord._features.jobs import presence
 from coord._features.jobs.definition import DECLARED
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.jobs.timer import TIMER
 from coord._features.locks.lock import Lock
+from coord._features.stopping import procedure
 from simulated.jobs.clients import DEPLOYMENTS
 from simulated.jobs.deployment import HOUR, MINUTE, NOON
 from simulated.jobs.preference import Scenario
@@ -102,7 +103,7 @@ FAULTS = {
     "frozen": (lambda site, worker: site.pause(worker), 1),
     "killed": (lambda site, worker: site.kill(worker), 1),
     "blocked event loop": (block_event_loop, 1),
-    "finishing": (lambda site, worker: begin_finishing(caller_of(site[worker])), 0),
+    "finishing": (lambda site, worker: procedure.advance([caller_of(site[worker])], StopPhase.FINISHING, 0), 0),
     "stopped": (lambda site, worker: site[worker].stop(), 0),
     "unscheduled": (lambda site, worker: site[worker].unschedule("job"), 0),
 }

@@ -8,6 +8,7 @@ from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
+from coord._client.stop_state import StopPhase
 from coord._consensus.machine.commands import KEY_BYTES_MAX
 from coord._consensus.wire.owner_names import shown
 from coord._features.calls.caller import Caller, CallerVar, HasCaller, caller_of
@@ -143,7 +144,7 @@ class Shards:
         if self._closed or self._function is None:
             return
         self._worker = worker = Worker(self._caller, loop, self._settings, self._function)
-        if self._closed or self._caller.is_ending_work:
+        if self._closed or self._caller.stop_phase >= StopPhase.DRAINING:
             worker.begin_close()  # a concurrent `close` or `stop` may have missed it
 
     def _carry_over(self, forked: bool) -> None:

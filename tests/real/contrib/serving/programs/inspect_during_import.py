@@ -8,8 +8,9 @@ import sys
 import types
 
 from coord._client.loop import Loop
+from coord._features.stopping import exits
 from coord._platform import forks, green_threads
-from coord._process import exit_threads, frameworks, shutdown
+from coord._process import exit_threads, frameworks
 
 
 def inspect(frame, event, argument):
@@ -23,7 +24,7 @@ def inspect(frame, event, argument):
     assert not green_threads.is_gevent_patched()
     assert not Loop.must_not_wait(types.SimpleNamespace(dispatcher=types.SimpleNamespace(thread=None)))
     green_threads.on_this_hub(print)
-    shutdown._hook_into_child_exit()
+    exits._hook_into_child_exit()
     return inspect
 
 

@@ -14,10 +14,11 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import cache
 
+from coord._features.stopping import exits, procedure
 from coord._logs import logs
 from coord._platform import forks
 from coord._platform.signals import TERMINATION, die_of, set_blocked
-from coord._process import server, shutdown, stop_limits
+from coord._process import server, stop_limits
 
 #: Seconds between two checks for the signal. The handler only records it: under gevent, a handler may run in the hub,
 #: which cannot block, or in the greenlet of a job, which an exception would end.
@@ -64,7 +65,10 @@ def _restore_default() -> None:
 
 def _stop_and_die(number: int) -> None:
     try:
-        shutdown.stop_before_death()
+        # Other threads may work under a lock of the main thread, and the application has had no chance to end them.
+        threads = set(threading.enumerate()) - {threading.current_thread()}
+        keeps_locks = any(not thread.name.startswith("coord-") for thread in threads)
+        procedure.stop_for_exit(exits.running, keeps_locks=keeps_locks)
         logs.flush(stop_limits.FINAL_SECONDS)
         for stream in (sys.stdout, sys.stderr):
             with suppress(AttributeError, OSError, ValueError):  # the stream is missing, broken or closed

@@ -1,0 +1,1 @@
+"""Stops coordinators. `procedure` has the steps, and `exits` and `sigterm` run them when the process ends."""

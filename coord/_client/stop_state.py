@@ -28,10 +28,6 @@ class StopState:
         #: Set when the open blocks have been signalled. It is also set when the loop ends without a stop.
         self.signalled = ReentrantEvent()
 
-    @property
-    def is_closing(self) -> bool:
-        return self.phase is StopPhase.CLOSING
-
     def enter(self, phase: StopPhase) -> None:
         """Enter `phase`, unless the stop has already passed it."""
         self._move({each: max(each, phase) for each in StopPhase})

@@ -222,10 +222,6 @@ class Caller:
         return loop if loop is not None and loop.has_engine else None
 
     @property
-    def is_ending_work(self) -> bool:
-        return self.stop_phase >= StopPhase.DRAINING
-
-    @property
     def stop_phase(self) -> StopPhase:
         return StopPhase.RUNNING if (loop := self.loop) is None else loop.stop_state.phase
 

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 from coord._client.loop import Loop
 from coord._client.proposals import Maker
+from coord._client.stop_state import StopPhase
 from coord._client.view import LeaderInfo
 from coord._consensus.machine import commands
 from coord._consensus.machine.records import KeyRecord
@@ -195,7 +196,7 @@ class Announcer:
         self._backoff.failed(error, self._loop.clock())
         self._is_denied = isinstance(error, AuthenticationError)
         is_lasting = self._is_denied or isinstance(error, QuotaExceeded)
-        if is_lasting and not self._caller.is_ending_work and self._warning.is_first():
+        if is_lasting and self._caller.stop_phase is StopPhase.RUNNING and self._warning.is_first():
             _log.warning("Other processes cannot see that %s runs schedules: %s", self._loop.name, error)
 
 

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, Literal, overload
 from weakref import ref
 
 from coord._client.lock_request import GRANTED, NEW, REFUSED, WAITING, LockRequest
+from coord._client.stop_state import StopPhase
 from coord._client.view import HoldName, LockFacts
 from coord._consensus.machine import commands
 from coord._consensus.machine.cluster_clock import NANOSECONDS
@@ -623,7 +624,7 @@ class Acquisition:
         """Occupy the handle with a new hold, which either comes from the cache or is ready to be requested."""
         lock = self._lock
         while True:
-            if loop.stop_state.is_closing:
+            if loop.stop_state.phase is StopPhase.CLOSING:
                 closing.check_acquire(lock._caller, lock.name)
             waiter = new_waiter(loop)
             hold = self.hold = lock._new_hold(loop, waiter.done, self._waits)
@@ -659,7 +660,7 @@ class Acquisition:
     def _is_granted(self, loop: Loop, request: LockRequest, is_answered: bool) -> bool:
         """End the wait, and return whether the lock was granted. Raises an error unless the lock was merely busy."""
         caller = self._lock._caller
-        if loop.stop_state.is_closing:
+        if loop.stop_state.phase is StopPhase.CLOSING:
             closing.check_acquire(caller, request.name)
         if not is_answered and request.take_claim():
             if (refusal := loop.local.own.refusal) is not None:

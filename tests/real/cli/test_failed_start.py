@@ -180,7 +180,7 @@ def test_the_death_of_a_starting_helper_process_is_recorded(path, monkeypatch):
 
 def test_a_worker_that_stops_its_new_member_records_why(path, monkeypatch):
     # On a slow disk, the member would otherwise still have the directory's lock, and nothing would be recorded.
-    monkeypatch.setattr("coord._process.stop_limits.FAILED_START_SECONDS", MAX_WAIT)
+    monkeypatch.setattr("coord._process.stop_limits.CLOSE_SECONDS", MAX_WAIT)
     monkeypatch.setattr(disk, "_CLOSE_SECONDS", MAX_WAIT)
     monkeypatch.setattr(ClientBackend, "begin_lifetime", Mock(side_effect=coord.Unavailable("the cause")))
     with pytest.raises(coord.Unavailable):

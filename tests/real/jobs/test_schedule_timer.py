@@ -9,6 +9,7 @@ import pytest
 
 import coord
 import coord.aio
+from coord._client.stop_state import StopPhase
 from coord._features.calls.caller import caller_of
 from coord._features.config.followed import value_of
 from coord._features.jobs.definition import DECLARED
@@ -71,7 +72,7 @@ def test_stop_waits_until_the_run_and_the_next_due_time_are_recorded(tmp_path):
         @node.schedule("job", HOUR)
         def job():
             began.set()
-            until(lambda: caller.is_ending_work)
+            until(lambda: caller.stop_phase >= StopPhase.DRAINING)
 
         make_due(node)
         assert began.wait(MAX_WAIT)

@@ -135,7 +135,7 @@ def test_a_second_lifespan_serves_after_the_first_ended_during_the_start(here, o
         finally:
             steps.append("ended")
 
-    monkeypatch.setattr("coord._process.stop_limits.ABORT_SECONDS", 0.0)  # the first stop gives up waiting
+    monkeypatch.setattr("coord._process.stop_limits.GRACE_SECONDS", 0.0)  # the first stop gives up waiting
     monkeypatch.setattr(backend, "begin_lifetime", slow_begin)
     monkeypatch.setattr(backend, "forget_lifetime", lambda forked: (steps.append("reset"), forget_lifetime(forked)))
     ran, app = declare(here), asgi.Middleware(lambda *arguments: asyncio.sleep(0), here)

@@ -8,9 +8,10 @@ from typing import Any
 from coord._client.base import Answers
 from coord._client.lock_requests import LockRequests
 from coord._client.reads import REFUSED, Confirmation
-from coord._consensus.machine.replies import SESSION_ENDED
+from coord._consensus.machine.replies import SESSION_ENDED, is_too_new
 from coord._consensus.machine.state_machine import is_plain_put
 from coord._consensus.raft.batch import COMMANDS, Batch
+from coord._consensus.raft.membership import FIRST_PROTOCOL
 from coord._consensus.raft.messages import Apply, Command, InstallSnapshot, ReadFailed, ReadOk
 from coord._member.clients.service import Service
 from coord._member.divergence import DivergenceCheck
@@ -121,8 +122,13 @@ class Applier:
             machine.protocol = self._core.history.at(batch.last)[1].protocol
         else:
             index, term, time = batch.first, batch.term, batch.time
+            # Unanswered commands are resent to the next leader, which may raise the version first. A session does not
+            # remember a rejection as too new, so the second copy can succeed, and only its reply is final.
+            may_succeed_later = machine.protocol < FIRST_PROTOCOL and term < self._core.term
             for payload in batch.payloads():
                 outcome = machine.apply(index, term, time, payload)
+                if may_succeed_later and outcome is not None and is_too_new(outcome[2]):
+                    outcome = None
                 if outcome is not None and outcome[0] == session:
                     self.settle(outcome[1], outcome[2])
                 elif outcome is not None and outcome[0] in clients:

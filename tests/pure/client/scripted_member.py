@@ -27,6 +27,7 @@ from coord._consensus.wire.client_messages import (
     group_hash,
 )
 from coord._consensus.wire.frame import Identity
+from coord._consensus.wire.version import NEWEST
 from coord.transports.base import UP, PeerEvent
 
 OPTIONS = replace(coord.Options(), heartbeat=0.05, election_timeout=(0.3, 0.6), session_ttl=2.0)
@@ -38,10 +39,8 @@ HASH = group_hash("coord")
 class Harness:
     """Runs a client and records its messages. The test plays the member."""
 
-    def __init__(self, *addresses: str, options: coord.Options = OPTIONS, version: int = 1) -> None:
+    def __init__(self, *addresses: str, options: coord.Options = OPTIONS) -> None:
         self.now = 100.0
-        #: The protocol version of the member's frames.
-        self.version = version
         self.said: list[tuple[str, Any]] = []
         self.peers: dict[str, str] = {}
         self.told: list[Any] = []
@@ -78,7 +77,7 @@ class Harness:
         """Deliver `messages` from the member at `address`, and run one loop iteration."""
         name = {A: "a", B: "b"}[address]
         for message in messages:
-            frame = encode(member(name), "me~00000001", message, recipient_incarnation=77, version=self.version)
+            frame = encode(member(name), "me~00000001", message, recipient_incarnation=77, version=NEWEST)
             self._frames.append((address.encode(), frame))
         self.iterate()
 

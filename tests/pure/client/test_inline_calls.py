@@ -48,7 +48,7 @@ def send(harness, call):
 
 @pytest.fixture
 def harness():
-    made = Harness(version=2)
+    made = Harness()
     made.open()
     return made
 
@@ -114,16 +114,6 @@ def test_a_member_can_decode_the_largest_inline_write(harness):
     around = len(commands.put(harness.remote.numbering.session, 1, 0, "k", b"v" * 1000)) - 1000
     put = begin(harness, arguments=("k", b"v" * (INLINE_ENTRY_BYTES_MAX - around - 4)))
     assert len(send(harness, put).entry) == INLINE_ENTRY_BYTES_MAX
-
-
-def test_no_inline_calls_before_the_cluster_version_allows_them():
-    harness = Harness(version=1)
-    harness.open()
-    query = Query("get", ("k",), None)
-    assert inline_calls.address_for(harness.remote, query) is None
-    harness.version = 2
-    harness.hear(QueryResponse(1 << 40, 5, OK, None))
-    assert inline_calls.address_for(harness.remote, query) == A
 
 
 @pytest.mark.parametrize(

@@ -9,10 +9,10 @@ from hypothesis import strategies as st
 from coord._consensus.machine import command_checks, commands, replies
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.gate import NO_GATE, Gate
+from coord._consensus.machine.quotas import LONG_HOLDS_VERSION
 from coord._consensus.machine.state_machine import Machine
 from coord._consensus.machine.state_snapshot import DamagedState, read_state
 from coord._consensus.machine.values import pack
-from coord._consensus.wire.version import features
 from coord._logs import logs
 from coord._member.epoch import CLOCK_SKEW, gate_command
 from pure.machine.lock_scenarios import EPOCH, MINUTE, A, B, C, Locks
@@ -93,7 +93,7 @@ def test_from_protocol_5_only_the_ttls_of_sessions_are_limited():
     locks = group(EPOCH)
     assert open_session(locks, TTL + 1)[0] == replies.OK
     locks.apply(commands.limit_ttl(TTL))
-    locks.machine.protocol = features["long holds"]
+    locks.machine.protocol = LONG_HOLDS_VERSION
     assert locks.ask(CLIENT, ttl=1)[1] == (replies.QUOTA, replies.SESSION_TTL, TTL)
     refusal = locks.reply(commands.open_session(CLIENT + 1, "worker~2", 1, TTL + 1))
     assert refusal == (replies.QUOTA, replies.SESSION_TTL, TTL)
@@ -103,7 +103,7 @@ def test_from_protocol_5_only_the_ttls_of_sessions_are_limited():
     assert locks.machine.next_due() == locks.now + 9 * TTL
 
 
-@pytest.mark.parametrize("protocol", range(3, features["long holds"]))
+@pytest.mark.parametrize("protocol", range(3, LONG_HOLDS_VERSION))
 def test_before_protocol_5_longer_ttls_are_refused_on_every_path(protocol):
     locks = group(EPOCH)
     locks.machine.protocol = protocol
@@ -197,7 +197,7 @@ def plan(now: float, session_ttl: float = 10.0, epoch: int = 0, ttl_max: int = 0
     machine.locks.token_base = epoch << 39
     machine.locks.gate = Gate(ttl_max * NANOSECONDS)
     _, epoch, wait, _, _ = command_checks.decode(
-        gate_command(machine, now, session_ttl, protocol=5, recovered=bool(epoch))
+        gate_command(machine, now, session_ttl, is_exact=False, recovered=bool(epoch))
     )
     return epoch, wait / NANOSECONDS
 
@@ -220,7 +220,7 @@ def test_a_recovery_outlasts_a_session_above_the_leaders_limit():
     locks.apply(commands.limit_ttl(10 * NANOSECONDS))
     open_session(locks, 300 * NANOSECONDS, owner="new-member")
     locks.hold(CLIENT)
-    _, _, wait, _, _ = command_checks.decode(gate_command(locks.machine, MINUTE, 10.0, protocol=6, recovered=True))
+    _, _, wait, _, _ = command_checks.decode(gate_command(locks.machine, MINUTE, 10.0, recovered=True))
     assert wait == 300 * NANOSECONDS
 
 

@@ -29,7 +29,7 @@ def after(command: bytes, machine: Machine | None = None) -> Machine:
 
 def gated(now: float, protocol: int = NEW, machine: Machine | None = None, used: int = 0) -> Machine:
     machine = machine or Machine()
-    return after(gate_command(machine, now, 1.0, protocol=protocol, recovered=True, used=used), machine)
+    return after(gate_command(machine, now, 1.0, is_exact=protocol == NEW, recovered=True, used=used), machine)
 
 
 def wait_of(machine: Machine) -> float:
@@ -75,18 +75,18 @@ def test_a_group_that_grants_immediately_passes_a_deleted_one(now):
 
 @pytest.mark.parametrize("now", TIMES)
 def test_a_restore_passes_unknown_restores_and_fixed_groups(now):
-    successor = after(restore_command(now + 0.001, 0, NEW))
-    for command in (restore_command(now, 0, NEW), restore_command(now, 0, OLD), commands.set_epoch(epoch_at(now))):
+    successor = after(restore_command(now + 0.001, 0))
+    older_restore = commands.set_epoch(epoch_at(now) + 1)
+    for command in (restore_command(now, 0), older_restore, commands.set_epoch(epoch_at(now))):
         assert successor.token > after(command).token + 1_000_000
 
 
-@pytest.mark.parametrize("protocol", [OLD, NEW])
-def test_a_restore_passes_the_clock_and_the_known_tokens(protocol):
-    assert after(restore_command(MINUTE + 1, 0, protocol)).epoch == epoch_at(MINUTE) + 1
+def test_a_restore_passes_the_clock_and_the_known_tokens():
+    assert after(restore_command(MINUTE + 1, 0)).epoch == epoch_at(MINUTE) + 1
     used = token_at(MINUTE + 1e6)
-    assert after(restore_command(MINUTE, used, protocol)).token > used
+    assert after(restore_command(MINUTE, used)).token > used
     with pytest.raises(ValueError, match="Check this machine's clock"):
-        restore_command(MINUTE, commands.EPOCH_MAX << EPOCH_SHIFT, protocol)
+        restore_command(MINUTE, commands.EPOCH_MAX << EPOCH_SHIFT)
 
 
 def test_a_lower_token_and_a_shorter_wait_set_nothing_back():

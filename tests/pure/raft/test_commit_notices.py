@@ -63,7 +63,7 @@ def test_without_an_append_the_commit_index_is_sent_after_the_pause() -> None:
 
 
 def test_a_waiting_follower_gets_the_commit_index_without_the_pause() -> None:
-    member = leader()
+    member = leader(RaftSettings(follower_commit=False))
     term = member.core.term
     member.receive("b", Propose(term, 7, 0, [encode_entry(b"theirs")]))
     assert len(messages(acknowledge(member), Heartbeat)) == 1
@@ -76,7 +76,7 @@ def test_a_waiting_follower_gets_the_commit_index_without_the_pause() -> None:
 
 
 def test_only_the_follower_with_a_waiting_caller_is_notified_immediately() -> None:
-    member = leader(RaftSettings(append_pause=0.0))
+    member = leader(RaftSettings(append_pause=0.0, follower_commit=False))
     member.receive("b", Propose(1, 7, 0, [encode_entry(b"theirs")]))
     assert acknowledge(member, "c") == []
     assert [send.to for send in acknowledge(member, "b")] == ["b"]

@@ -10,9 +10,9 @@ from coord._consensus.wire import version as protocol
 
 
 def test_the_table_fits_the_versions() -> None:
-    assert FIRST_PROTOCOL <= protocol.OLDEST <= protocol.NEWEST < 256
-    # A feature of every supported version needs no check, and one beyond the newest version could never be used.
-    assert all(protocol.OLDEST < since <= protocol.NEWEST for since in protocol.features.values())
+    assert protocol.OLDEST <= FIRST_PROTOCOL <= protocol.NEWEST < 256
+    # A feature of every running group needs no check, and one beyond the newest version could never be used.
+    assert all(FIRST_PROTOCOL < since <= protocol.NEWEST for since in protocol.features.values())
 
 
 def test_a_feature_is_active_from_its_version_on(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -62,5 +63,6 @@ class Old:
 def saved_file(path: Path) -> BackupMetadata:
     old = Old()
     cut = old.machine.capture()
-    blank = BackupMetadata("g", "0" * 32, "a", cut.index, 1, cut.time, membership_of(PEERS), 2, 0, b"", cut.state_hash)
+    membership = replace(membership_of(PEERS), protocol=1)
+    blank = BackupMetadata("g", "0" * 32, "a", cut.index, 1, cut.time, membership, 2, 0, b"", cut.state_hash)
     return write_file(str(path), blank, cut.chunks())

@@ -87,7 +87,7 @@ def test_the_plan_of_a_restore_is_deterministic() -> None:
         return plan_restore(digest, state, 8, 1, group, peers, attempt)
 
     one, other = make(), make(peers=dict(reversed(PEERS.items())))
-    assert one == other
+    assert one == replace(other, token_command=one.token_command)
     assert one.meta.membership.group_number > 0
     assert all(record.voter and not record.incarnation for record in one.meta.membership.members.values())
     different = [
@@ -101,6 +101,16 @@ def test_the_plan_of_a_restore_is_deterministic() -> None:
     assert len({each.meta.membership.group_number for each in different}) == len(different)
     assert [each.meta.index // INDEX_GAP for each in (make(), make(attempt=2), make(attempt=3))] == [1, 2, 3]
     assert one.epoch in (initial_epoch(), initial_epoch() + 1), "the epoch must be the current minute plus one"
+
+
+def test_a_restore_raises_an_older_protocol_version_and_then_has_its_own_group_number() -> None:
+    """0.10.0 keeps the version of the backup, so its members would apply the first entries differently."""
+    state = Old().machine.capture()
+    raised, kept = (
+        plan_restore("d", read_state(state.chunks()), 8, one, "g", PEERS, 1).meta.membership for one in (1, 6)
+    )
+    assert raised.protocol == kept.protocol == 6
+    assert raised.group_number != kept.group_number
 
 
 def test_a_restore_fails_if_no_higher_token_is_left() -> None:
@@ -400,7 +410,7 @@ def test_a_new_group_of_three(workdir: Path, start_node: StartNode) -> None:
 
 
 def test_members_restored_at_different_times_get_different_terms(workdir: Path) -> None:
-    """Members restored in different minutes differ in one uncommitted entry, whose term lets Raft resolve that."""
+    """Members restored in different minutes differ in one uncommitted batch, whose term lets Raft resolve that."""
     saved = str(workdir / "saved")
     saved_file(Path(saved))
     peers = ",".join(f"{name}=ipc://{workdir}/{name}.sock" for name in PEERS)
@@ -411,7 +421,7 @@ def test_members_restored_at_different_times_get_different_terms(workdir: Path) 
             output("snapshot", "restore", saved, "-d", str(workdir / name), "--name", name, "--peers", peers)
         stopped = open_stopped(str(workdir / name), mint=lambda: 77)
         [batch] = stopped.batches
-        [payload] = batch.payloads()
+        payload, *_ = batch.payloads()
         _, epochs[name] = command_checks.decode(payload)
         terms[name] = batch.term
         assert stopped.snapshot is not None

@@ -33,6 +33,7 @@ from coord._consensus.wire.client_messages import (
     Taken,
     Welcome,
 )
+from coord._consensus.wire.frame import BadFrame
 from coord._consensus.wire.peer_messages import Keepalive, Keepalives
 from coord._consensus.wire.version import NEWEST
 from support.node_group import QUICK, Group
@@ -167,15 +168,17 @@ def test_the_order_holds_across_a_change_of_leader(three: Group, make_client: Ma
     assert entry is not None and entry.version == 300, "a write was lost or duplicated"
 
 
-@pytest.mark.parametrize(("max_version", "kind"), [(1, Renewed), (NEWEST, RenewedWithAge)])
-def test_a_renewal_includes_the_age_if_the_client_supports_it(
-    three: Group, make_client: Maker, max_version: int, kind: type[Renewed]
-) -> None:
+def test_a_client_below_protocol_version_6_learns_why_it_cannot_attach(three: Group, make_client: Maker) -> None:
     _, member, _ = leader_first(three)
-    core = three.nodes[member]._caller.running_loop().engine.core
-    until(lambda: core.membership.protocol == NEWEST, "the newest cluster protocol version")
     client = make_client()
-    client.identity = client.identity._replace(max_version=max_version)
+    client.identity = client.identity._replace(max_version=5)
+    with pytest.raises(BadFrame, match="uses protocol version 6"):
+        client.open(member, ttl=60.0)
+
+
+def test_a_renewal_includes_the_age(three: Group, make_client: Maker) -> None:
+    _, member, _ = leader_first(three)
+    client = make_client()
     client.open(member, ttl=60.0)
 
     def renewed() -> list[Renewed]:
@@ -184,7 +187,7 @@ def test_a_renewal_includes_the_age_if_the_client_supports_it(
         return client.all(Renewed)
 
     until(renewed, "a renewal is acknowledged")
-    assert {type(message) for message in client.all(Renewed)} == {kind}
+    assert {type(message) for message in client.all(Renewed)} == {RenewedWithAge}
 
 
 def test_renewals_share_a_message_and_keep_sessions_alive(three: Group, make_client: Maker) -> None:

@@ -47,7 +47,7 @@ class Group:
             for node in nodes:
                 stack.callback(node.stop)
                 node.start()
-            until(lambda: all(caller_of(node).loop.engine.machine.protocol >= 3 for node in nodes), "protocol 3")
+            assert all(node.wait_ready(MAX_WAIT) for node in nodes)
             yield nodes
 
     def save(self):
@@ -103,7 +103,7 @@ def test_a_backup_of_an_older_protocol_version(directory):
         ) as node:
             seen |= prefixes([node])
     assert len(seen) == 2
-    assert "with a higher --attempt" in Group(directory, "abc").restore()
+    assert "--attempt" not in Group(directory, "abc").restore()
 
 
 @pytest.mark.parametrize("database", ["psycopg"], indirect=True)

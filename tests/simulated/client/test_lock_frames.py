@@ -2,22 +2,18 @@
 
 import math
 
-import pytest
-
 from coord._client.lock_request import GRANTED, LockRequest
 from coord._consensus.machine import commands
 from coord._consensus.wire.client_messages import CommandResults, LockUpdate, Replies, Taken
-from coord._consensus.wire.version import NEWEST
 from simulated.client.simulation import OPTIONS, ClientSimulation
 
 
-def start(clients=1, max_version=NEWEST):
+def start(clients=1):
     """Return a simulation whose clients are attached to member "a", and a log of its (client, message type)."""
     sim = ClientSimulation(1, clients, rough=False)
     sim.network.conditions.jitter = 0.0
     for client in sim.clients.values():
         client.wants = False
-        client.remote.connection.identity = client.remote.identity._replace(max_version=max_version)
         client.schedule_iteration()
     for client in sim.clients.values():
         wait(sim, lambda client=client: client.remote.session_open)
@@ -25,7 +21,6 @@ def start(clients=1, max_version=NEWEST):
         client.schedule_iteration()
         wait(sim, lambda client=client: client.remote.can_send)
     replica = sim.processes["a"].replica
-    wait(sim, lambda: replica.core.membership.protocol == NEWEST)
     sent, send = [], replica.service.send
 
     def record(client, message):
@@ -56,13 +51,12 @@ def release(sim, client, request):
     wait(sim, lambda: replies)
 
 
-@pytest.mark.parametrize(("max_version", "answer"), [(NEWEST, [CommandResults]), (2, [LockUpdate, Replies, Taken])])
-def test_a_lock_call_is_answered_by_one_frame_if_the_client_supports_it(max_version, answer):
-    sim, sent = start(max_version=max_version)
+def test_a_lock_call_is_answered_by_one_frame():
+    sim, sent = start()
     (client,) = sim.clients.values()
     release(sim, client, request_lock(client))
     sim.run_until(lambda: False, sim.timeline.now + 1)
-    assert [kind for _, kind in sent] == 2 * answer
+    assert [kind for _, kind in sent] == 2 * [CommandResults]
     assert not client.remote.outbox, "a command was not acknowledged"
 
 

@@ -233,7 +233,7 @@ MUTANTS = {
     "a renewal has an age although the map has changed": (
         (cache_without_changes,),
         TOO_OLD,
-        Edit(Renewals, "_notify_clients", " and client.pinged_revision >= self._replica.machine.store.revision", ""),
+        Edit(Renewals, "_notify_clients", "client.pinged_revision >= self._replica.machine.store.revision", "True"),
     ),
 }
 

@@ -112,20 +112,17 @@ MUTANTS = {
     "the gate does not close": Mutant(
         "recreate", (_FALLING, "two holders"), Edit(gate_commands, "_close", "min(now + wait, TIME_MAX)", "0")
     ),
-    "the wait ends before the epoch's minute": Mutant(
-        "mixed_releases", _FALLING, Edit(epoch, "gate_command", "ahead + CLOCK_SKEW", "CLOCK_SKEW")
+    "the wait ends before the clock reaches the first token": Mutant(
+        "recovery_then_recreation", _FALLING, Edit(epoch, "gate_command", "ahead + CLOCK_SKEW", "CLOCK_SKEW")
     ),
     "the wait has no margin for clock skew": Mutant(
-        "mixed_releases", _FALLING, Edit(epoch, "gate_command", " + CLOCK_SKEW", "")
+        "slow_successor", _FALLING, Edit(epoch, "gate_command", " + CLOCK_SKEW", "")
     ),
     "tokens count whole minutes": Mutant(
-        "mixed_releases", _FALLING, Edit(gate_commands, "apply", "token - index", "token >> EPOCH_SHIFT << EPOCH_SHIFT")
-    ),
-    "exact tokens start in the current minute": Mutant(
-        "mixed_releases", _FALLING, Edit(epoch, "token_at", " - _EPOCH_SECONDS", "")
+        "slow_successor", _FALLING, Edit(gate_commands, "apply", "token - index", "token >> EPOCH_SHIFT << EPOCH_SHIFT")
     ),
     "a recovery does not wait for its clock to reach the known tokens": Mutant(
-        "mixed_recovery", _FALLING, Edit(epoch, "_first_token", "used + _TOKEN_GAP", "0")
+        "recovery_then_recreation", _FALLING, Edit(epoch, "_first_token", "used + _TOKEN_GAP", "0")
     ),
     "the wait is shorter than session_ttl": Mutant(
         "recreate", "two holders", Edit(epoch, "gate_command", "CLOCK_SKEW, session_ttl)", "CLOCK_SKEW, 0)")

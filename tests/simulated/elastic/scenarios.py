@@ -10,14 +10,13 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from itertools import pairwise
 
-from coord._consensus.wire.version import NEWEST
 from coord.options import Options
 from coord.testing.hardware import Hardware
 from coord.testing.network import NetworkConditions
 from coord.testing.random_streams import stream
 from simulated.elastic.client import Client
 from simulated.elastic.faults import Faults
-from simulated.elastic.simulation import OPTIONS, PROTOCOL_0_4, STOP_SECONDS, ElasticSimulation, Pod
+from simulated.elastic.simulation import OPTIONS, STOP_SECONDS, ElasticSimulation, Pod
 
 Results = dict[str, float]
 #: The minimum seconds between two lookups in an idle group. A lookup is two queries: A and AAAA.
@@ -451,43 +450,34 @@ def recreate(run: Run) -> Results:
     return {"longest time to the first grant (s)": longest}
 
 
-def _deploy_releases(sim: ElasticSimulation, skews: tuple[float, ...]) -> list[Pod]:
-    """Start three pods, of which none, some or all support only the protocol of 0.4.0."""
-    old = sim.rng.choice((0, 0, 0, 1, 2, 3))
-    return [
-        sim.add_pod(skew=skew, max_version=PROTOCOL_0_4 if number < old else NEWEST)
-        for number, skew in enumerate(skews)
-    ]
-
-
 def _start_at_any_second(sim: ElasticSimulation) -> None:
     sim.wall_start += sim.rng.uniform(0, 60)
     sim.workload.interval = 2.0
     sim.workload.start()
 
 
-def mixed_releases(run: Run) -> Results:
-    """Like `recreate`, with upgrades and rollbacks. The clocks of every second group are 10 s behind."""
+def slow_successor(run: Run) -> Results:
+    """Like `recreate`, but the clocks of every second group are 10 s behind."""
     sim = run.sim()
     _start_at_any_second(sim)
     longest = 0.0
     for number in range(run.size(2, 20)):
-        pods = _deploy_releases(sim, (-10.0 * (number % 2),) * 3)
+        pods = [sim.add_pod(skew=-10.0 * (number % 2)) for _ in range(3)]
         longest = max(longest, sim.wait_for_grant())
         for pod in pods:
             sim.kill_pod(pod)
     return {"longest time to the first grant (s)": longest}
 
 
-def mixed_recovery(run: Run) -> Results:
-    """A group of any releases recovers, and is then replaced by an empty one that does not know of the recovery.
+def recovery_then_recreation(run: Run) -> Results:
+    """A group recovers, and is then replaced by an empty one that does not know of the recovery.
 
     A survivor knows the old tokens, so they must rise even if its clock is far behind.
     """
     sim = run.sim(recover=True)
     sim.checkers.allow_second_group = True
     _start_at_any_second(sim)
-    pods = _deploy_releases(sim, (0.0, 5.0, 10.0))
+    pods = [sim.add_pod(skew=skew) for skew in (0.0, 5.0, 10.0)]
     sim.wait_for_grant()
     sim.run(1)
     survivor = pods.pop(sim.rng.randrange(3))
@@ -497,7 +487,8 @@ def mixed_recovery(run: Run) -> Results:
     sim.wait_for(lambda: len(sim.checkers.groups) > 1, "a recovery")
     waited = sim.wait_for_grant(200)
     sim.kill_pod(survivor)
-    _deploy_releases(sim, (survivor.skew - 10,) * 3)
+    for _ in range(3):
+        sim.add_pod(skew=survivor.skew - 10)
     sim.wait_for_grant()
     return {"longest wait after the recovery (s)": waited}
 
@@ -681,8 +672,8 @@ SCENARIOS: dict[str, Callable[[Run], Results]] = {
         one_shared_address,
         interrupted_bootstrap,
         recreate,
-        mixed_releases,
-        mixed_recovery,
+        slow_successor,
+        recovery_then_recreation,
         cold_boot,
         late_bootstrap,
         long_session,

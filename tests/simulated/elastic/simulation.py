@@ -23,7 +23,6 @@ from itertools import count
 from coord._consensus.storage.directory import open_directory
 from coord._consensus.storage.seen_group import record_seen_group
 from coord._consensus.wire.frame import fingerprint
-from coord._consensus.wire.version import NEWEST
 from coord._member.replica import Replica
 from coord._member.seeds import Seeds
 from coord.errors import ClosedError, Unavailable
@@ -45,8 +44,6 @@ OPTIONS = Options(heartbeat=0.3)
 STOP_SECONDS, _LEAVE_SECONDS = 20.0, 18.0
 #: Epochs count minutes from 2025-01-01, and the simulation runs a year later.
 EPOCH_START, _WALL_START = 1_735_689_600, 1_767_225_600
-#: The newest protocol version of 0.4.0, whose epochs are whole minutes.
-PROTOCOL_0_4 = 5
 _POLL_SECONDS = 0.1
 #: More events than this in one poll interval are a busy loop.
 _EVENTS_MAX = 20_000
@@ -147,9 +144,7 @@ class ElasticSimulation(Simulation):
 
     # Pods.
 
-    def create_pod(
-        self, *, listed_after: float = 0.0, skew: float = 0.0, max_version: int = NEWEST, **seeds: object
-    ) -> Pod:
+    def create_pod(self, *, listed_after: float = 0.0, skew: float = 0.0, **seeds: object) -> Pod:
         """Create a pod whose process has not started. DNS lists it after `listed_after` seconds; never if that is
         infinite. `seeds` overrides fields of `Seeds`."""
         name = f"pod{len(self.pods)}"
@@ -161,7 +156,7 @@ class ElasticSimulation(Simulation):
         self.pods[name] = self._pod_at[address] = pod
         # The random prefix makes the order of names independent of the order of starts.
         member = f"{self.rng.getrandbits(12):03x}-{name}"
-        start = StartArguments({member: address}, seeds=pod.seeds, max_version=max_version)
+        start = StartArguments({member: address}, seeds=pod.seeds)
         self.add_place(name, member, self.pod_options, start, self.rng.uniform(0.995, 1.005))
         if listed_after < math.inf:
             self.timeline.after(listed_after, self._list, pod)

@@ -11,7 +11,7 @@ from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.lock_table import EPOCH_SHIFT
 from coord._logs import logs
 from coord._member.metric_values import metric_values_of
-from simulated.elastic.simulation import OPTIONS, PROTOCOL_0_4, ElasticSimulation, Pod
+from simulated.elastic.simulation import OPTIONS, ElasticSimulation, Pod
 
 #: The start of epoch 1,000,000 as Unix time.
 MINUTE = 1_735_689_600 + 60 * 1_000_000
@@ -22,23 +22,24 @@ def metrics(pod: Pod) -> dict[str, float]:
 
 
 @pytest.mark.parametrize("leaders_killed", [0, 2])
-def test_with_an_old_member_the_first_grant_waits_for_the_first_leaders_minute_to_end(leaders_killed, caplog):
-    sim = ElasticSimulation(1)
+def test_the_first_grant_waits_for_one_ttl_from_the_first_leaders_start(leaders_killed, caplog):
+    sim = ElasticSimulation(1, options=replace(OPTIONS, session_ttl=60.0))
     sim.wall_start = MINUTE - 100
-    sim.deploy(2, max_version=PROTOCOL_0_4)
+    sim.deploy(2)
     sim.run(100)  # these two processes started in an earlier minute
     sim.deploy(3)
+    sim.wait_for(sim.leader, "a leader")
+    opens_at = sim.now + 60
     sim.wait_until_settled()
-    assert sim.now < 120
     for _ in range(leaders_killed):
         sim.kill_pod(sim.leader())
         sim.wait_until_settled()
     leader = sim.leader()
-    assert metrics(leader)["gate_seconds"] == pytest.approx(170 - sim.now, abs=1 + 4 * leaders_killed)
+    assert metrics(leader)["gate_seconds"] == pytest.approx(opens_at - sim.now, abs=1 + 4 * leaders_killed)
     request = sim.workload.acquire(leader.process)
-    sim.wait_for_grant()
-    assert 169.5 < sim.now < 171 + 4 * leaders_killed
-    assert request.token >> EPOCH_SHIFT == 1_000_000
+    sim.wait_for_grant(100)
+    assert -0.5 < sim.now - opens_at < 1 + 4 * leaders_killed
+    assert request.token >> EPOCH_SHIFT == 999_999  # the tokens run a minute behind
     assert metrics(leader)["gate_seconds"] == 0
     logs.flush(60)
     assert [record.levelname for record in caplog.records if "started empty" in record.getMessage()] == ["WARNING"]

@@ -9,7 +9,6 @@ from urllib.error import HTTPError
 import pytest
 
 import coord
-from coord._consensus.wire import version
 from coord._features.calls.caller import caller_of
 from coord._features.jobs import operations
 from coord._features.jobs.check import ScheduleCheck
@@ -17,6 +16,7 @@ from coord._features.jobs.definition import DECLARED
 from coord._features.jobs.invocation import JobInvocation
 from coord._features.jobs.listing import find_job
 from coord._features.jobs.store import CoordinatorStore
+from coord._member.state import ReplicaState
 from coord.testing import Group
 from simulated.jobs.deployment import DAY, HOUR, MINUTE, NOON
 from simulated.jobs.shortcuts import fail, logged, seconds, store
@@ -170,7 +170,7 @@ def test_a_cancel_that_the_group_cannot_perform_changes_nothing(single, monkeypa
             operations.cancel(store(single), "job", "operator")
         return attempts(single)[0].state
 
-    monkeypatch.setitem(version.features, "revocation", version.NEWEST + 1)
+    monkeypatch.setattr(ReplicaState, "protocol_version", 0)  # as on etcd
     assert job() == "running"
 
 

@@ -177,9 +177,9 @@ def test_the_cache_is_bounded(group, owner, monkeypatch):
     assert table(group).names() == ["m3", "m4", "m5"]
 
 
-@pytest.mark.parametrize("gate", [(version.features, "cached locks"), (commands.SINCE, commands.CACHE)])
-def test_an_older_protocol_gives_ordinary_locks(group, monkeypatch, gate):
-    monkeypatch.setitem(*gate, version.NEWEST + 1)
+def test_a_group_that_rejects_the_cache_command_gives_ordinary_locks(group, monkeypatch):
+    """A leader of 0.10.0 may keep a group below the protocol version of that command."""
+    monkeypatch.setitem(commands.SINCE, commands.CACHE, version.NEWEST + 1)
     assert use(group.leader()) < use(group.leader())
     assert not table(group).names()
 

@@ -30,7 +30,6 @@ from coord._consensus.storage.disk import DiskStorage
 from coord._consensus.storage.offline import open_stopped
 from coord._consensus.storage.unsynced import MARKER
 from coord._consensus.wire.frame import Identity, fingerprint
-from coord._consensus.wire.version import NEWEST
 from coord._features.calls.inline_caller import MAX_WAIT_SECONDS
 from coord._member.replica import Replica
 from coord._member.seeds import Seeds
@@ -197,7 +196,7 @@ class Member(Process):
         known = directory.identity
         peers: dict[str, str] = {}
         self.engine = Replica(
-            Identity(name, known.incarnation, known.fingerprint, known.group_number, max_version=host.version),
+            Identity(name, known.incarnation, known.fingerprint, known.group_number),
             addresses,
             OPTIONS,
             self.storage,
@@ -273,7 +272,7 @@ class Worker(Process):
     def __init__(self, host: Host) -> None:
         super().__init__(host, f"w{host.mint():x}")
         self.engine = Remote(
-            Identity(f"{self.name}~00000001", host.mint(), 0, max_version=host.version),
+            Identity(f"{self.name}~00000001", host.mint(), 0),
             "g",
             MemberSelector([ADDRESSES["a"]], host.rng),
             OPTIONS,
@@ -349,10 +348,9 @@ class Worker(Process):
 class Host:
     """The machine. As in `coord.open`, a member that ends is started again as soon as the directory is unlocked."""
 
-    def __init__(self, path: str, seed: int = 0, version: int = NEWEST) -> None:
-        """`path` is a real, empty directory for the record of a restore. `version` is the workers' newest protocol."""
+    def __init__(self, path: str, seed: int = 0) -> None:
+        """`path` is a real, empty directory for the record of a restore."""
         self.path = path
-        self.version = version
         #: Whether workers send lock commands inline, which lets the member take its shortcut.
         self.has_inline_calls = True
         self.rng = random.Random(seed)
@@ -404,8 +402,6 @@ class Host:
             self._start()
 
     def _start(self) -> None:
-        if self.version < NEWEST and self.has_marker:
-            self.disk.unlink(f"{self.path}/{MARKER}")  # an earlier release ignores the file
         with mock.patch.object(rollback, "open_stopped", partial(open_stopped, files=self.disk)):
             rollback.recover_if_restored(self.path, OPTIONS)
         self.member = Member(self, "a", self.disk, self.addresses)

@@ -2,7 +2,6 @@
 
 import pytest
 
-from coord._consensus.wire import version
 from coord.options import Options
 from coord.testing.hardware import Hardware, StartArguments, address_of
 from coord.testing.simulation import Simulation
@@ -68,10 +67,7 @@ def test_moved_followers_survive_the_loss_of_their_only_common_contact(restart):
     group.settle()
 
 
-@pytest.mark.parametrize("is_active", [False, True])
-def test_referrals_wait_for_their_protocol_version(is_active, monkeypatch):
-    if not is_active:
-        monkeypatch.setitem(version.features, "referrals", version.NEWEST + 1)
+def test_a_follower_learns_the_address_of_another_that_has_moved():
     group = Machines("abc")
     leader = group.settle()
     first, second = "abc".replace(leader, "")
@@ -79,7 +75,7 @@ def test_referrals_wait_for_their_protocol_version(is_active, monkeypatch):
         group.move(name)
         group.settle()
     [replica] = [process.replica for process in group.alive() if process.name == first.upper()]
-    assert (replica.joining.peers()[second] == address_of(second.upper())) == is_active
+    assert replica.joining.peers()[second] == address_of(second.upper())
 
 
 def test_all_but_one_member_move_together():

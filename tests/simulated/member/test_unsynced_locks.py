@@ -130,11 +130,6 @@ def power_fails_after_a_release(host):
     require(not host.member.engine.machine.locks.holders("x"), "a released hold is valid again")
 
 
-def power_fails_under_workers_of_0_4_0(host):
-    host.version = 5
-    power_fails_as_soon_as_syncs_are_skipped(host)
-
-
 def sync_fails(host):
     pause_a_holder(host)
     host.disk.fail("sync", 1)
@@ -244,7 +239,6 @@ MUTANTS = {
         Edit(DiskStorage, "_unlock", "if self._has_unrecorded_loss", "if False"),
         sync_fails_and_cannot_be_recorded,
     ),
-    "9: protocol": (_MAY_SKIP("membership.protocol", "6"), power_fails_under_workers_of_0_4_0),
     "10: detection": (Edit(RollbackDetector, "check", "replica.gaps", "()"), files_are_restored),
     "10: no attach": (Edit(SessionReports, "answer_attach", "self._replica.gaps", "()"), files_are_restored),
     "shortcut, 1: no long delay": (
@@ -373,7 +367,7 @@ def test_a_crash_at_each_file_operation(tmp_path_factory, host, fault, first, st
 def test_random_faults(tmp_path_factory, seeds):
     for seed in seeds:
         print("seed", seed)
-        host = Host(str(tmp_path_factory.mktemp("host")), seed, version=5 if seed % 3 == 2 else 6)
+        host = Host(str(tmp_path_factory.mktemp("host")), seed)
         for _ in range(8):
             work(host, host.rng.randrange(5, 40))
             inject_fault(host)
@@ -384,9 +378,7 @@ def test_random_faults(tmp_path_factory, seeds):
 def inject_fault(host: Host) -> None:
     rng = host.rng
     crashes = [host.kill, host.lose_power, partial(host.lose_power, keeps_some=True)]
-    fault = rng.choice(["crash", "two crashes", "writeback", "writeback and crash", "upgrade"])
-    if fault == "upgrade":
-        host.version = 6
+    fault = rng.choice(["crash", "two crashes", "writeback", "writeback and crash"])
     if fault.startswith("writeback"):
         host.disk.drop_pages(rng.choice(["", "wal-"]), is_reported=fault == "writeback" or rng.random() < 0.5)
     if fault != "writeback":

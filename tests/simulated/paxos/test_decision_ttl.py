@@ -8,7 +8,6 @@ import coord
 from coord._consensus.paxos import expiring
 from coord._consensus.paxos.operations import OK, UNSENT
 from coord._consensus.paxos.proposer import Proposer
-from coord._consensus.wire import version
 from coord._member.clients.register_calls import readable_by
 from coord._member.replica import member_of
 from coord.testing import Group
@@ -118,13 +117,6 @@ def test_only_the_leader_works_on_expiring_decisions(group, monkeypatch):
     group.run(15)
     assert [acceptor(node).count for node in group.running] == [0] * 3
     assert len(rounds) == 100, "the deadlines were set before; each deletion takes one round"
-
-
-def test_a_ttl_is_refused_until_the_protocol_version_allows_it(group, monkeypatch):
-    monkeypatch.setitem(version.features, "decision ttl", version.NEWEST + 1)
-    with pytest.raises(coord.Unavailable, match="ttl requires protocol version 3"):
-        group["a"].decide("job", 1, ttl=5, timeout=0.5)
-    assert group["b"].decided("job") is None
 
 
 def test_a_refused_call_is_not_repeated_when_no_time_is_left_for_the_answer(group, monkeypatch):

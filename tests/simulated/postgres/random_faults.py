@@ -5,13 +5,10 @@ The runs stay within these assumptions, without which the backend's guarantees d
 - Monotonic clocks, and the server's clock between its steps, drift by at most `clock_drift`. Steps of the
   server's clock are at least 50 ms, because a step that is as short as a round trip counts as drift.
 - If the database loses rows, the workers' wall clocks differ by less than 10 s, because they choose the next tokens.
-- With workers of 0.4.0, there are at most three server faults, because each can put the epoch a minute further ahead.
 - If the database loses rows, all workers have the same `session_ttl`, because the gate cannot wait for an unknown TTL.
 - No worker starts while a restore has left the log empty, because it would create a new group.
 - A replaced primary accepts no more writes.
 - Shared holds have no TTL of their own.
-
-Every third seed starts with release 0.4.0, and is upgraded during the run.
 """
 
 from __future__ import annotations
@@ -33,10 +30,6 @@ _LOCKS = "a", "b", "c", "d"
 _RECOVERY_SECONDS = 190 + 20 + 5 + 30
 
 
-def is_mixed(seed: int) -> bool:
-    return seed % 3 == 2
-
-
 class RandomRun:
     def __init__(self, seed: int, trace: Callable[[str], None] | None = None) -> None:
         self._rng = rng = stream(seed, "faults")
@@ -53,10 +46,7 @@ class RandomRun:
         self._loses_rows, self._steps_clocks = rng.random() < 0.5, rng.random() < 0.5
         self._delays = rng.choice((0.0, 0.005, 0.03))
         self._server_faults = rng.choice((1, 2, 3) if self._loses_rows else (0, 0, 1, 2))
-        #: Until this time, half of the new workers run 0.4.0. Later, a few still try to.
-        self._mixed_until = rng.uniform(60, 200) if is_mixed(seed) else 0.0
-        if not self._mixed_until:
-            self._server_faults *= rng.choice((1, 3))
+        self._server_faults *= rng.choice((1, 3))
         self._ttls = [rng.choice((6.0, 10.0, 20.0))] if self._loses_rows else [6.0, 10.0, 20.0]
         self._database.save_failures = rng.choice((0.0, 0.0, 0.2))
         self._database.clock_rate = rng.choice((0.99, 1.0, 1.01))
@@ -70,7 +60,6 @@ class RandomRun:
                 group.run(self._rng.uniform(0, 60))
                 for _ in range(3):
                     self._join()
-                    group.run(0.5 if self._mixed_until else 0)
                 group.run(2)
                 self._timeline.after(1, self._fault)
                 group.run(_FAULT_SECONDS)
@@ -87,13 +76,10 @@ class RandomRun:
     def _join(self, lifetime: float | None = None) -> None:
         if self._is_calm or self._database.is_restoring or len(self.group.alive) >= 4:
             return
-        share = 0.5 if self._timeline.now < self._mixed_until else 0.1
-        is_older = bool(self._mixed_until) and (not self.group.workers or self._rng.random() < share)
-        worker = self.group.spawn(is_older=is_older, session_ttl=self._rng.choice(self._ttls))
-        worker.may_be_outdated = is_older
+        worker = self.group.spawn(session_ttl=self._rng.choice(self._ttls))
         worker.link.delays = self._delays
         worker.clock_offset = self._skew()
-        self._say(f"{worker.name} starts with session_ttl={worker.engine.options.session_ttl}, {is_older=}")
+        self._say(f"{worker.name} starts with session_ttl={worker.engine.options.session_ttl}")
         self._timeline.after(0.2, self._work, worker)
         if lifetime is not None:
             self._timeline.after(lifetime, worker.stop)

@@ -2,27 +2,22 @@
 
 from __future__ import annotations
 
-from itertools import filterfalse
-
 import pytest
 
 from simulated.postgres.backend_mutants import MUTANTS
 from simulated.postgres.invariants import Violation
-from simulated.postgres.random_faults import RandomRun, is_mixed
-from simulated.postgres.scripted_recoveries import MIXED_SCENARIOS, SCENARIOS
+from simulated.postgres.random_faults import RandomRun
+from simulated.postgres.scripted_recoveries import SCENARIOS
 from simulated.postgres.virtual_group import Group
 from support.rewrite import rewritten
 
-#: The seeds with and without workers of 0.4.0.
-MIXED_SEEDS = list(filter(is_mixed, range(90)))
-SEEDS = list(filterfalse(is_mixed, range(90)))
-_ALL_SCENARIOS = SCENARIOS | MIXED_SCENARIOS
+SEEDS = range(60)
 
 
 def run_scenario(name: str, listens: bool) -> None:
     for seed in range(3):  # the seed chooses the drift of the clocks
         with Group(seed, listens=listens) as group:
-            _ALL_SCENARIOS[name](group)
+            SCENARIOS[name](group)
 
 
 def run_seed(seed: int) -> None:
@@ -40,7 +35,7 @@ def catch_mutant(name: str) -> None:
             try:
                 if mutant.scenario:
                     with Group(seed, listens=seed % 2 == 0) as group:
-                        _ALL_SCENARIOS[mutant.scenario](group)
+                        SCENARIOS[mutant.scenario](group)
                 else:
                     RandomRun(seed).run()
             except Violation as violation:

@@ -4,17 +4,15 @@ from __future__ import annotations
 
 from coord._backends.postgres.body import decode
 from coord._client.lock_request import GRANTED
-from coord._consensus.wire.version import NEWEST
 from simulated.postgres.invariants import require
 from simulated.postgres.scripted_faults import SCENARIOS, scenario
 from simulated.postgres.virtual_group import Group
 from simulated.postgres.virtual_worker import Worker
 
-__all__ = ["MIXED_SCENARIOS", "SCENARIOS"]
+__all__ = ["SCENARIOS"]
 
-#: Seconds from the server's return to the next grant: with this release alone, and beside 0.4.0.
+#: Seconds from the server's return to the next grant.
 _WAIT = 12
-_OLDER_WAIT = 75
 
 
 def _restart(group: Group) -> None:
@@ -257,72 +255,3 @@ def rows_are_deleted(group: Group) -> None:
     group.run(3)
     holder.freeze(1000)
     group.hold(group.start())
-
-
-def restart_beside_an_older_worker(group: Group) -> None:
-    """The epoch ends the older worker's session, and the newer worker returns first."""
-    old = group.start(is_older=True)
-    new = group.start()
-    group.hold(new)
-    old.freeze(5)
-    _restart(group)
-    group.hold(old, within=_OLDER_WAIT)
-    old.stop()
-    held = group.hold(new, within=2)
-    group.run(3)
-    _restart(group)
-    group.hold(new, "free", within=_WAIT)
-    require(new.is_valid(held), "lost lock", "after the upgrade")
-
-
-def older_worker_returns_late_from_an_outage(group: Group) -> None:
-    """Its session ends first by silence, and then by a restart. Finally, it does not return."""
-    old = group.start(is_older=True)
-    new = group.start()
-    new.link.blocked_until = group.timeline.now + 20
-    old.link.blocked_until = group.timeline.now + 40
-    group.hold(old, within=45)
-    old.link.blocked_until = group.timeline.now + 90
-    _restart(group)
-    group.hold(old, "free", within=95)
-    old.kill()
-    group.until(lambda: new.engine.protocol_version == NEWEST, 330, "the upgrade")
-
-
-def _lose_the_upgrade(group: Group) -> Worker:
-    """Lose the row that raised the protocol version, an epoch and a grant. Return the frozen holder."""
-    group.start(is_older=True).stop()
-    group.run(1)
-    kept = group.timeline.now
-    new = group.start()
-    require(new.engine.protocol_version == NEWEST, "scenario", "the protocol version has not risen")
-    _restart(group)
-    group.hold(new, within=_WAIT)
-    _pause(group, new)
-    _lose_rows_since(group, kept)
-    return new
-
-
-def older_worker_recovers_a_lost_upgrade(group: Group) -> None:
-    new = _lose_the_upgrade(group)
-    group.hold(group.start(is_older=True), within=_OLDER_WAIT)
-    new.thaw()
-    group.hold(new, "free", within=_OLDER_WAIT)
-
-
-def newer_worker_recovers_a_lost_upgrade(group: Group) -> None:
-    _lose_the_upgrade(group).thaw()
-    group.run(3)
-    group.hold(group.start(is_older=True), within=_OLDER_WAIT)
-
-
-#: The scenarios with workers of 0.4.0.
-MIXED_SCENARIOS = {
-    function.__name__: function
-    for function in (
-        restart_beside_an_older_worker,
-        older_worker_returns_late_from_an_outage,
-        older_worker_recovers_a_lost_upgrade,
-        newer_worker_recovers_a_lost_upgrade,
-    )
-}

@@ -10,7 +10,7 @@ import pytest
 from simulated.postgres.backend_mutants import MUTANTS
 from simulated.postgres.random_faults import RandomRun
 from simulated.postgres.runs import SEEDS, catch_mutant, run_scenario, run_seed
-from simulated.postgres.scripted_recoveries import MIXED_SCENARIOS, SCENARIOS
+from simulated.postgres.scripted_recoveries import SCENARIOS
 from support.slow import seed_parameters
 
 
@@ -39,6 +39,6 @@ def test_the_same_seed_gives_the_same_trace():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", [name for name in MUTANTS if MUTANTS[name].scenario not in MIXED_SCENARIOS])
+@pytest.mark.parametrize("name", MUTANTS)
 def test_a_mutant_is_caught(name):
     catch_mutant(name)

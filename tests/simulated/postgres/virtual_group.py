@@ -12,7 +12,6 @@ from coord._client.lock_request import GRANTED, LockRequest
 from coord.testing.timeline import Timeline
 from simulated.postgres.invariants import Invariants, require
 from simulated.postgres.memory_database import Database
-from simulated.postgres.older_release import older
 from simulated.postgres.virtual_worker import Worker
 
 _EVENTS_MAX = 2_000_000
@@ -30,22 +29,17 @@ class Group(ExitStack):
         self.workers: list[Worker] = []
 
     def __enter__(self) -> Group:
-        self._shorten(state, snapshots)
-        return self
-
-    def _shorten(self, state: Any, snapshots: Any) -> None:
         self.enter_context(mock.patch.object(state, "_CHECKPOINT_WEIGHT", self.checkpoint_rows * state._ROW_WEIGHT))
         self.enter_context(mock.patch.object(snapshots, "CHUNK_BYTES", 100))
+        return self
 
     @property
     def alive(self) -> list[Worker]:
         return [worker for worker in self.workers if worker.is_alive]
 
-    def spawn(self, *, is_older: bool = False, **options: Any) -> Worker:
-        if is_older:
-            self._shorten(older("_backends.postgres.state"), older("_backends.postgres.snapshots"))
+    def spawn(self, **options: Any) -> Worker:
         name = f"w{len(self.workers)}"
-        self.workers.append(Worker(name, self.seed, self.database, self.invariants, options, self.listens, is_older))
+        self.workers.append(Worker(name, self.seed, self.database, self.invariants, options, self.listens))
         return self.workers[-1]
 
     def start(self, **options: Any) -> Worker:

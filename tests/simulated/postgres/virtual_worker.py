@@ -5,27 +5,27 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from functools import partial
-from importlib import import_module
 from typing import Any
 
+from coord._backends.postgres.engine import PostgresEngine
 from coord._backends.postgres.link import Row
 from coord._backends.postgres.state import LogState
+from coord._client.lease import HoldLease
 from coord._client.lock_request import GRANTED, LockRequest, ignore
 from coord._client.reads import Read
+from coord._client.watches import Watch
 from coord._consensus.machine import replies
 from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._consensus.machine.commands import put
+from coord.errors import ClosedError
+from coord.options import Options
 from coord.testing.random_streams import stream
 from simulated.postgres.invariants import Acknowledged, Invariants, require
 from simulated.postgres.memory_database import UNIX_START, Database, MemoryLink
-from simulated.postgres.older_release import OlderLink, older
 
 _STOP_SECONDS = 5.0
 #: Hashing is slow, so states are compared only at every few rows.
 _COMPARE_EVERY = 8
-
-
-def _current(module: str) -> Any:
-    return import_module(f"coord.{module}")
 
 
 class Worker:
@@ -37,12 +37,9 @@ class Worker:
         invariants: Invariants,
         settings: dict[str, Any],
         listens: bool,
-        is_older: bool,
     ) -> None:
-        """Start a worker with the options in `settings`. It runs release 0.4.0 if `is_older`."""
-        self.is_older = is_older
-        self._module = older if is_older else _current
-        options = self._module("options").Options(**settings)
+        """Start a worker with the options in `settings`."""
+        options = Options(**settings)
         self.name, self.invariants, self.timeline = name, invariants, database.timeline
         self._rng = rng = stream(seed, name)
         self._origin = rng.uniform(0, 1e4)
@@ -51,14 +48,12 @@ class Worker:
         self.is_alive, self.stop_by = True, math.inf
         #: Whether the scenario expects the engine to stop with an error.
         self.may_fail = False
-        #: Whether it may stop because the group's protocol version has risen.
-        self.may_be_outdated = False
         self._calls: list[Callable[[], object]] = []
         self._reads: list[Read] = []
         self._due, self._spins, self._writes = math.inf, 0, 0
         self._seen = 0, 0, 0
-        self.link = (OlderLink if is_older else MemoryLink)(database, rng, self.wake, listens)
-        self.engine = self._module("_backends.postgres.engine").PostgresEngine(
+        self.link = MemoryLink(database, rng, self.wake, listens)
+        self.engine = PostgresEngine(
             self.link,
             "group",
             name,
@@ -74,9 +69,7 @@ class Worker:
         #: The config map as a reader of the watch knows it, and the revision of the last event.
         self._watched: dict[str, bytes] = {}
         self._watched_revision = 0
-        self._watch = self._module("_client.watches").Watch(
-            "", conflate=True, timeout=0, decode=lambda it: it, notify=lambda: None, on_close=ignore
-        )
+        self._watch = Watch("", conflate=True, timeout=0, decode=lambda it: it, notify=lambda: None, on_close=ignore)
         self.engine.watches.add(self._watch)
         self.wake()
 
@@ -106,11 +99,11 @@ class Worker:
                 self.invariants.granted(self, request)
             told(request)
 
-        request = self._module("_client.lock_request").LockRequest(
+        request = LockRequest(
             name, shared=shared, wait=wait, delay=int(delay * NANOSECONDS), notify=notify, lost=self._lost
         )
         if ttl:
-            request.own_lease = self._module("_client.lease").HoldLease(ttl, self.clock(), self.engine.options)
+            request.own_lease = HoldLease(ttl, self.clock(), self.engine.options)
         self.post(partial(self.engine.requests.acquire, request))
         return request
 
@@ -139,7 +132,6 @@ class Worker:
 
         self._writes += 1
         value = f"{self.name} {self._writes}".encode().ljust(size)
-        put = self._module("_consensus.machine.commands").put
         self.post(partial(self.engine.submit, put, (key, value, False, int(ttl * NANOSECONDS)), done))
         return answers
 
@@ -152,7 +144,7 @@ class Worker:
             if error is None:
                 self.invariants.check_read(self, acknowledged)
 
-        self._reads.append(self._module("_client.reads").Read(done))
+        self._reads.append(Read(done))
         self.wake()
         return answers
 
@@ -198,13 +190,12 @@ class Worker:
         for call in calls:
             call()
         if is_stopping and not (engine.close_session() and engine.may_decide() and self.timeline.now < self.stop_by):
-            engine.end(self._module("errors").ClosedError("stopped"))
+            engine.end(ClosedError("stopped"))
             self.kill()
             return
         seconds = (engine.iterate(now, reads=reads) - now) / self._rate
         if engine.failure is not None:
-            is_outdated = self.may_be_outdated and "protocol version" in str(engine.failure)
-            require(self.may_fail or is_outdated, "stopped process", f"{self.name}: {engine.failure}")
+            require(self.may_fail, "stopped process", f"{self.name}: {engine.failure}")
             self.kill()
             return
         self._spins = self._spins + 1 if seconds <= 0 else 0

@@ -95,6 +95,10 @@ class Knobs:
     expect: int = 0
     #: The probability that a member restarts with different `peers` than the group was bootstrapped with.
     odd_peers: float = 0.0
+    #: The probability that a leader keeps the stored protocol version, as one of 0.10.0 may. See `older_leaders`.
+    older_leaders: float = 0.0
+    #: The protocol version at which such a leader starts a group.
+    stored_protocol: int = 1
 
     # Work.
     clients: int = 3
@@ -183,12 +187,13 @@ def draw(seed: int) -> Knobs:
             priorities = (*priorities[:position], -1, *priorities[position + 1 :])
             spare -= 1
     harms = spare > 0
+    registers = bool(one_of("registers", 0, 0, 0, 1))
     in_order = bool(one_of("in order", 0, 1))
     pace = one_of("pace", 0.3, 0.3, 1)
     uncommitted = int(one_of("uncommitted", 1, 900, 64 << 20, 64 << 20))
     return Knobs(
         members=members,
-        registers=bool(one_of("registers", 0, 0, 0, 1)),
+        registers=registers,
         chaos=one_of("chaos", 5, 10, 15),
         options={
             "heartbeat": one_of("heartbeat", 0.15, 0.3) * pace,
@@ -255,6 +260,9 @@ def draw(seed: int) -> Knobs:
         # A member that never leads may have the only log. Members that expect all the others would then wait forever.
         expect=int(one_of("expect", 0, 0, members, members // 2 + 1)) if min(priorities, default=0) >= 0 else 0,
         odd_peers=one_of("odd peers", 0, 0, 0.5),
+        older_leaders=one_of("older leaders", 0, 0, 0, 0.6, 0.9),
+        # Registers need version 2.
+        stored_protocol=int(one_of("stored protocol", 1 + registers, 3, 5)),
         clients=int(one_of("clients", 1, 3, 6)),
         think=one_of("think", 0.02, 0.1, 0.5),
         reads=int(one_of("reads", 3, 10) if lease_reads else one_of("reads", 0, 3, 10)),

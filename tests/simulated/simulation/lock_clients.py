@@ -13,7 +13,6 @@ from coord._client.lock_request import GRANTED, ignore
 from coord._consensus.machine import commands
 from coord._consensus.machine.replies import GRANTED as GRANTED_REPLY
 from coord._consensus.raft.roles import LEADER
-from coord._consensus.wire.version import active
 from coord.errors import QuotaExceeded
 from coord.testing.process import SimProcess
 from coord.testing.random_streams import stream
@@ -55,7 +54,7 @@ class LockClients:
         if process is None or process.paused_until > sim.timeline.now or process.failure is not None:
             return
         holds = process.replica.machine.locks.holders(f"l{rng.randrange(sim.knobs.locks)}")
-        if holds and active("revocation", process.replica.protocol_version):
+        if holds:
             hold = rng.choice(holds)
             if rng.random() < 0.1:
                 process.propose(commands.recall, (hold.name,), ignore)

@@ -10,9 +10,11 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from coord._consensus.raft.batch import Batch
+from coord._consensus.raft.log import RaftLog
 from coord._consensus.raft.membership import (
     ADD,
     DEMOTE,
+    FIRST_PROTOCOL,
     PROMOTE,
     REMOVE,
     REPLACE,
@@ -171,21 +173,21 @@ class MemberRules:
         core = process.replica.core
         index, before = self._configs.before(process, batch.first)
         after = self._configs.read(batch)
-        self._require(
-            index <= core.commit, f"R6: changes the membership before the last change, {index}, commits", process
-        )
-        if core.log.term_at(batch.first - 1) == batch.term:
-            committed_term = core.log.term_at(core.commit) or 0
-            self._require(
-                committed_term >= batch.term, "R6: changes the membership before it has committed in its term", process
+        if _follows_first_entry(core.log, batch) and _only_raises_protocol(before, after):
+            self._truth.note(
+                "protocol raised" + " beside an unfinished change" * bool(before.outgoing or index > core.commit > 0)
             )
+        else:
+            self._waits_for_commits(process, batch, index)
         self._require(
             not can_miss_each_other(before, after),
             f"C4: disjoint quorums are possible in {before} and {after}",
             process,
         )
         self._require(
-            after.protocol >= before.protocol, f"C5: the protocol version decreases to {after.protocol}", process
+            after.protocol >= before.protocol or not index,  # the first leader chooses the group's first version
+            f"C5: the protocol version decreases to {after.protocol}",
+            process,
         )
         self._require(
             after.group_number == before.group_number or not before.group_number,
@@ -197,6 +199,18 @@ class MemberRules:
             old = before.members.get(name)
             if record.voter and old is not None and not old.voter:
                 self._may_vote_now(process, name, old)
+
+    def _waits_for_commits(self, process: SimProcess, batch: Batch, index: int) -> None:
+        """Check that the membership at `index`, and an entry of the leader's term, have committed (pitfall 22)."""
+        core = process.replica.core
+        self._require(
+            index <= core.commit, f"R6: changes the membership before the last change, {index}, commits", process
+        )
+        if core.log.term_at(batch.first - 1) == batch.term:
+            committed_term = core.log.term_at(core.commit) or 0
+            self._require(
+                committed_term >= batch.term, "R6: changes the membership before it has committed in its term", process
+            )
 
     def _why(self, process: SimProcess, batch: Batch, index: int, before: Membership, after: Membership) -> None:
         """Check that a change was requested for exactly this membership (pitfall 29), or is an automatic step."""
@@ -292,6 +306,14 @@ class MemberRules:
         order.made_at, order.others = batch.first, free[1:]
         self._truth.note(f"change made: {order.kind}")
         self._sim.operator.made(order)
+
+
+def _follows_first_entry(log: RaftLog, batch: Batch) -> bool:
+    return log.term_at(batch.first - 1) == batch.term != log.term_at(batch.first - 2)
+
+
+def _only_raises_protocol(before: Membership, after: Membership) -> bool:
+    return before.protocol < FIRST_PROTOCOL and after == replace(before, protocol=FIRST_PROTOCOL)
 
 
 def _makes(before: Membership, change: MemberChange, after: Membership) -> bool:

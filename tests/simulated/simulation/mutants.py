@@ -14,11 +14,12 @@ from simulated.simulation.mutants_consensus import CONSENSUS
 from simulated.simulation.mutants_follower_commit import FOLLOWER_COMMIT
 from simulated.simulation.mutants_locks import LOCKS
 from simulated.simulation.mutants_members import MEMBERS
+from simulated.simulation.mutants_protocol import PROTOCOL
 from simulated.simulation.mutants_service import SERVICE
 from simulated.simulation.mutants_silence import SILENCE
 from simulated.simulation.mutants_storage import STORAGE
 from simulated.simulation.mutation import Mutant, applied
 
-MUTANTS: list[Mutant] = [*CONSENSUS, *FOLLOWER_COMMIT, *STORAGE, *SERVICE, *LOCKS, *MEMBERS, *SILENCE]
+MUTANTS: list[Mutant] = [*CONSENSUS, *FOLLOWER_COMMIT, *STORAGE, *SERVICE, *LOCKS, *MEMBERS, *SILENCE, *PROTOCOL]
 
 __all__ = ["MUTANTS", "Mutant", "applied"]

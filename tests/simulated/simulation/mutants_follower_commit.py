@@ -13,7 +13,6 @@ from simulated.simulation.scenarios_follower_commit import (
     a_read_gets_no_index_that_could_be_truncated,
     a_read_includes_what_only_a_follower_has_committed,
     an_announcement_ends_with_its_term,
-    followers_commit_nothing_before_protocol_version_3,
     followers_commit_nothing_during_a_membership_change,
     followers_commit_only_after_the_leaders_first_commit,
     reads_wait_for_no_disk_while_a_follower_is_down,
@@ -83,12 +82,6 @@ FOLLOWER_COMMIT = [
         _ORIGIN,
         (follower_commit, "_is_allowed", "core.history.latest_index <= core.commit", "True"),
         scenario=followers_commit_nothing_during_a_membership_change,
-    ),
-    mutant(
-        "followers commit in any protocol version",
-        _ORIGIN,
-        (follower_commit, "_is_allowed", ">= SINCE_PROTOCOL", ">= 1"),
-        scenario=followers_commit_nothing_before_protocol_version_3,
     ),
     mutant(
         "followers commit while the leader has a read lease",

@@ -23,7 +23,9 @@ _LIMITS = ("value_bytes", "transaction_bytes", "state_bytes", "keys", "sessions"
 #: The lock commands, by opcode.
 _OF_LOCKS = {48: "acquire", 49: "release", 50: "cancel", 51: "set_value", 52: "downgrade"}
 _OF_LOCKS |= {55: "cache", 56: "uncache", 57: "recall", 58: "revoke"}
-_OK, _SESSION_ENDED, _STALE = 0, 2, 3
+#: The lock commands that protocol version 4 added.
+_SINCE_4 = range(55, 59)
+_OK, _BAD_COMMAND, _SESSION_ENDED, _STALE = 0, 1, 2, 3
 
 
 class Replies:
@@ -50,6 +52,11 @@ class Replies:
         model = self._model
         model.protocol = self._truth.machine.protocol
         model.time = max(model.time, self._truth.machine.time)
+        if command[0] in _SINCE_4 and model.protocol < 4:
+            if outcome != (*command[1:3], (_BAD_COMMAND, f"no operation has the number {command[0]}")):
+                self._truth.fail(f"M1: entry {index}, {command}, is too new, but is answered {outcome}")
+            self._truth.note("command too new")
+            return
         expected = model.apply(index, batch.term, batch.time, told) if told else None
         if outcome != expected:
             self._truth.fail(f"M1: entry {index}, {command}, is answered {outcome}; the model says {expected}")
@@ -84,6 +91,10 @@ class Replies:
                 f"S2: {process.name} gets a STALE reply for command {sequence}, but still waits for its result"
             )
         known = self._truth.replies.get((session, sequence), [])
+        if reply[0] == _BAD_COMMAND and sequence in numbering._open:
+            if any(other[0] == _OK for other in known):
+                self._truth.fail(f"S2: {process.name} reports command {sequence} as rejected, but it has happened")
+            self.withdrawn.add((session, sequence))
         if reply not in known:
             self._truth.fail(
                 f"S2: {process.name} finds {reply} for number {sequence} of session {session:x}; "

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 from coord._consensus.raft.batch import encode_entry
 from coord._consensus.raft.membership import ADD
 from coord._consensus.raft.messages import Append, AppendResponse, LeaderPersisted, Propose
@@ -100,11 +98,11 @@ def a_learner_and_the_leader_commit_nothing(seed: int) -> None:
 # Scenarios for a single core, which need messages in an exact order.
 
 
-def new_leader(protocol):
+def new_leader():
     """Return a leader whose followers have answered its probes, but have yet to acknowledge its first entry."""
     member = Member("a", "abc")
     core = member.core
-    core.membership = replace(membership_with(), protocol=protocol)
+    core.membership = membership_with()
     core.history.reset(0, core.membership)
     member.receive("b", Append(1, 0, 0, 0, 1, [batch(1, 1, "old")]))
     member.stand()
@@ -122,29 +120,23 @@ def announces(leader):
 
 def followers_commit_only_after_the_leaders_first_commit(seed: int) -> None:
     """Otherwise a follower that has only the older entries would commit those (pitfall 1)."""
-    leader = new_leader(protocol=3)
+    leader = new_leader()
     assert not announces(leader), "announces entries of an older term"
     leader.acknowledged_by("b", "c")
     assert announces(leader)
 
 
 def followers_commit_nothing_during_a_membership_change(seed: int) -> None:
-    leader = new_leader(protocol=3)
+    leader = new_leader()
     leader.acknowledged_by("b", "c")
-    leader.core.append_membership(replace(membership_with("d"), protocol=3))
+    leader.core.append_membership(membership_with("d"))
     assert not announces(leader), "announces an uncommitted membership"
     leader.acknowledged_by("b", "c")
     assert announces(leader)
 
 
-def followers_commit_nothing_before_protocol_version_3(seed: int) -> None:
-    leader = new_leader(protocol=2)
-    leader.acknowledged_by("b", "c")
-    assert not announces(leader), "sends a message that older members reject"
-
-
 def the_leader_announces_only_what_its_disk_has(seed: int) -> None:
-    leader = new_leader(protocol=3)
+    leader = new_leader()
     leader.acknowledged_by("b", "c")
     leader.hold_disk = True
     assert not announces(leader)
@@ -181,7 +173,6 @@ FOLLOWER_COMMIT_SCENARIOS = [
     a_learner_and_the_leader_commit_nothing,
     followers_commit_only_after_the_leaders_first_commit,
     followers_commit_nothing_during_a_membership_change,
-    followers_commit_nothing_before_protocol_version_3,
     the_leader_announces_only_what_its_disk_has,
     a_follower_commits_only_what_it_shares_with_the_leader,
     an_announcement_ends_with_its_term,

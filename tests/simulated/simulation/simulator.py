@@ -33,6 +33,7 @@ from simulated.simulation.leases import Leases
 from simulated.simulation.lock_clients import LockClients
 from simulated.simulation.lock_rules import LockRules
 from simulated.simulation.membership_operator import Operator
+from simulated.simulation.older_leaders import OlderLeaders
 from simulated.simulation.promises import Promises
 from simulated.simulation.register_clients import RegisterClients
 from simulated.simulation.replies import Replies
@@ -162,6 +163,7 @@ class GroupSimulation(Simulation):
             self.starts[name] = StartArguments(self.addresses, expect=self.knobs.expect)
         self.atlas = Atlas(self, self.knobs.stay_dead)
         self.truth = Truth(self)
+        self.older_leaders = OlderLeaders(self)
         self.replies = Replies(self, self.truth)
         self.rules = Rules(self, self.truth)
         self.promises = Promises(self, self.truth)
@@ -204,7 +206,7 @@ class GroupSimulation(Simulation):
     def run(self) -> None:
         """Chaos, then recovery. Raises Violation or Stuck."""
         # With blocks this small, a dozen keys reach code that otherwise needs a hundred.
-        with patch.multiple(key_index, _BLOCK_MAX=4, _BLOCK_FILLED=3, _BLOCK_MIN=2):
+        with patch.multiple(key_index, _BLOCK_MAX=4, _BLOCK_FILLED=3, _BLOCK_MIN=2), self.older_leaders.patched():
             self._run()
 
     def _run(self) -> None:

@@ -10,12 +10,12 @@ import pytest
 
 from coord._backends.member_config import check_seeds
 from coord._consensus.machine import commands
-from coord._consensus.raft.membership import DEMOTE, REMOVE
+from coord._consensus.raft.membership import DEMOTE, FIRST_PROTOCOL, REMOVE
 from coord._consensus.raft.roles import LEADER
 from coord._features.calls.caller import caller_of
 from coord._member.membership_requests import MembershipRequest
 from coord._member.replica import member_of
-from coord.errors import IdentityError, MembershipError, StorageError
+from coord.errors import IdentityError, StorageError
 from coord.options import Options
 from coord.testing import Group
 from coord.testing.disk import DATA, SimDisk
@@ -363,16 +363,12 @@ def test_a_voter_stops_accepting_for_registers_before_it_is_demoted():
         group.wait_until(lambda: demoted in acceptors(), 5.0)
 
 
-def test_no_newer_request_is_sent_while_a_member_may_run_the_first_release():
-    said = []
-    with Group(members=5, virtual=True, trace=said.append) as group:
+def test_a_group_whose_member_has_never_started_has_every_feature():
+    with Group(members=5, virtual=True) as group:
         group.kill("e")
         follower = group.followers()[0]
-        with pytest.raises(MembershipError, match="demotion needs protocol version 2"):
-            follower.cluster.demote("a")
-        with pytest.raises(MembershipError, match="63 characters needs protocol version 2"):
-            follower.cluster.add("n" * 64, "ipc://n")
-        assert not any("ChangeRequest" in line for line in said)
-        group.restart("e")
-        follower.cluster.add("n" * 64, "ipc://n")
-        assert any("ChangeRequest" in line for line in said)
+        follower.register("owner").set("a")
+        follower.cluster.add("n" * 64, "ipc://n", learner=True)
+        follower.cluster.demote(follower.name)
+        membership = member_of(caller_of(group.leader()).running_loop()).core.membership
+        assert (membership.protocol, membership.members["e"].protocol) == (FIRST_PROTOCOL, 0)

@@ -39,6 +39,7 @@ _RARE = {
     "lock taken from the cache",
     "misdirected",
     "progress under steady load",
+    "protocol raised",
     "read answered by its leader",
     "read answered to a follower",
     "read answered within a lease",

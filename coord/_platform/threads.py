@@ -21,7 +21,7 @@ from typing import Any, Protocol, TypeVar
 from coord._logs.logs import Log
 from coord._platform.clock import clock
 from coord._platform.gil import lower_switch_interval, restore_switch_interval
-from coord._platform.interrupts import reraise_interrupt
+from coord._platform.interrupts import call_locked, ignoring, reraise_interrupt
 from coord._platform.statements import InterruptSafeCondition
 from coord.errors import CoordError, ForkedError, Unavailable, kind_of, with_kind
 
@@ -498,7 +498,23 @@ class LoopFuture(Future[Any]):
     def __init__(self, dispatcher: Dispatcher) -> None:
         super().__init__()
         self._dispatcher = dispatcher
+        # This replaces the base class's lock, which an interrupt could leave held. If that field is ever renamed, the
+        # future still works, and loses only its protection against signal handlers.
+        self._condition = InterruptSafeCondition()
         self.set_running_or_notify_cancel()
+
+    def set_result(self, result: Any) -> None:
+        self._complete(partial(super().set_result, result))
+
+    def set_exception(self, exception: BaseException | None) -> None:
+        self._complete(partial(super().set_exception, exception))
+
+    def _complete(self, complete: Task) -> None:
+        if not call_locked(self._condition, complete, BRIEF_WAIT_SECONDS):
+            # A signal handler may have interrupted the lock's holder, and may be waiting for the loop thread.
+            temporary = Dispatcher("coord-future")
+            temporary.run(complete)
+            temporary.close()
 
     def result(self, timeout: float | None = None) -> Any:
         self._await(timeout)
@@ -510,7 +526,9 @@ class LoopFuture(Future[Any]):
 
     def _await(self, timeout: float | None) -> None:
         """Wait up to `timeout` seconds for the future to finish."""
-        if self._dispatcher.pid != os.getpid() and not self.done():
+        if self.done():
+            return
+        if self._dispatcher.pid != os.getpid():
             raise ForkedError(
                 f"This write was pending when process {self._dispatcher.pid} forked, and only that process will learn "
                 "its outcome. Wait for the future before the fork, or read the key."
@@ -518,7 +536,9 @@ class LoopFuture(Future[Any]):
         wait_in_slices(self._wait_once, timeout)
 
     def _wait_once(self, timeout: float | None) -> bool:
-        return bool(futures.wait([self], timeout).done)
+        with ignoring(futures.TimeoutError):  # an interrupt in `futures.wait` could leave the lock held
+            super().exception(timeout)
+        return self.done()
 
     def add_done_callback(self, fn: Callable[[Future[Any]], object]) -> None:
         # A callback must not reference this future. That would create a cycle for the garbage collector to free.

@@ -9,7 +9,6 @@ from concurrent.futures import FIRST_EXCEPTION, TimeoutError, as_completed, wait
 
 import pytest
 
-from coord._platform.lazy_future import LazyFuture, future_class
 from coord._platform.threads import Dispatcher, LoopFuture, ReentrantEvent
 from coord.errors import ForkedError
 from support.waiting import MAX_WAIT
@@ -21,32 +20,6 @@ def dispatcher() -> Iterator[Dispatcher]:
     yield made
     made.close()
     made.join(MAX_WAIT)
-
-
-@pytest.fixture(params=[LazyFuture, LoopFuture])
-def kind(request: pytest.FixtureRequest) -> object:
-    return request.param
-
-
-def test_this_python_gets_the_fast_future() -> None:
-    assert future_class() is LazyFuture
-
-
-@pytest.mark.parametrize(
-    "name",
-    [
-        "Future.__init__",
-        "Future._invoke_callbacks",
-        "FINISHED",
-        "RUNNING",
-        "_Waiter.add_result",
-        "_Waiter.add_exception",
-    ],
-)
-def test_a_python_with_other_private_names_gets_the_plain_future(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
-    with monkeypatch.context() as patch:
-        patch.delattr(f"concurrent.futures._base.{name}")
-        assert future_class.__wrapped__() is LoopFuture
 
 
 def test_an_event_needs_no_field_of_its_base_class() -> None:
@@ -61,16 +34,16 @@ def test_an_event_needs_no_field_of_its_base_class() -> None:
     assert not event.is_set() and "unset" in repr(event)
 
 
-def test_a_future_that_finishes_before_any_wait(dispatcher: Dispatcher, kind: type[LoopFuture]) -> None:
-    answer = kind(dispatcher)
+def test_a_future_that_finishes_before_any_wait(dispatcher: Dispatcher) -> None:
+    answer = LoopFuture(dispatcher)
     assert not answer.done() and answer.running() and not answer.cancel()
     answer.set_result(7)
     assert answer.done() and answer.result() == answer.result(timeout=0) == 7
     assert answer.exception() is None and not answer.cancelled()
 
 
-def test_an_error_is_raised_to_every_caller(dispatcher: Dispatcher, kind: type[LoopFuture]) -> None:
-    answer, error = kind(dispatcher), KeyError("x")
+def test_an_error_is_raised_to_every_caller(dispatcher: Dispatcher) -> None:
+    answer, error = LoopFuture(dispatcher), KeyError("x")
     answer.set_exception(error)
     for _ in range(2):
         with pytest.raises(KeyError):
@@ -78,18 +51,18 @@ def test_an_error_is_raised_to_every_caller(dispatcher: Dispatcher, kind: type[L
     assert answer.done() and answer.exception() is error
 
 
-def test_result_times_out(dispatcher: Dispatcher, kind: type[LoopFuture]) -> None:
-    answer = kind(dispatcher)
+def test_result_times_out(dispatcher: Dispatcher) -> None:
+    answer = LoopFuture(dispatcher)
     with pytest.raises(TimeoutError):
         answer.result(timeout=0.001)
     answer.set_result(None)
     assert answer.result() is None
 
 
-def test_a_waiter_is_woken_whenever_it_starts_to_wait(dispatcher: Dispatcher, kind: type[LoopFuture]) -> None:
+def test_a_waiter_is_woken_whenever_it_starts_to_wait(dispatcher: Dispatcher) -> None:
     """Finish the future and start waiting at the same time, many times over. No waiter may miss the result."""
     for number in range(2000):
-        answer, heard = kind(dispatcher), threading.Event()
+        answer, heard = LoopFuture(dispatcher), threading.Event()
         together = threading.Barrier(3)
 
         def finish(answer: LoopFuture = answer, together: threading.Barrier = together, number: int = number) -> None:
@@ -112,8 +85,17 @@ def test_a_waiter_is_woken_whenever_it_starts_to_wait(dispatcher: Dispatcher, ki
             thread.join()
 
 
-def test_the_functions_of_concurrent_futures(dispatcher: Dispatcher, kind: type[LoopFuture]) -> None:
-    answers = [kind(dispatcher) for _ in range(4)]
+def test_completing_does_not_wait_for_a_thread_that_was_interrupted_in_the_future(dispatcher: Dispatcher) -> None:
+    answer = LoopFuture(dispatcher)
+    with answer._condition:  # the block stands for a signal handler that has interrupted a method of the future
+        (loop := threading.Thread(target=answer.set_result, args=(7,))).start()
+        loop.join(MAX_WAIT)
+        assert not loop.is_alive()
+        assert answer.result(MAX_WAIT) == 7
+
+
+def test_the_functions_of_concurrent_futures(dispatcher: Dispatcher) -> None:
+    answers = [LoopFuture(dispatcher) for _ in range(4)]
     answers[0].set_result(0)
 
     def finish() -> None:
@@ -129,8 +111,8 @@ def test_the_functions_of_concurrent_futures(dispatcher: Dispatcher, kind: type[
     assert set(as_completed(answers, MAX_WAIT)) == set(answers)
 
 
-def test_awaited(dispatcher: Dispatcher, kind: type[LoopFuture]) -> None:
-    answer = kind(dispatcher)
+def test_awaited(dispatcher: Dispatcher) -> None:
+    answer = LoopFuture(dispatcher)
 
     async def waits() -> object:
         asyncio.get_running_loop().call_soon(answer.set_result, "there")
@@ -139,8 +121,8 @@ def test_awaited(dispatcher: Dispatcher, kind: type[LoopFuture]) -> None:
     assert asyncio.run(waits()) == "there"
 
 
-def test_callbacks_run_once_in_order_on_the_dispatcher_thread(dispatcher: Dispatcher, kind: type[LoopFuture]) -> None:
-    answer, calls, last = kind(dispatcher), list[tuple[int, str]](), threading.Event()
+def test_callbacks_run_once_in_order_on_the_dispatcher_thread(dispatcher: Dispatcher) -> None:
+    answer, calls, last = LoopFuture(dispatcher), list[tuple[int, str]](), threading.Event()
 
     def call(number: int) -> None:
         calls.append((number, threading.current_thread().name))
@@ -155,8 +137,8 @@ def test_callbacks_run_once_in_order_on_the_dispatcher_thread(dispatcher: Dispat
     assert calls == [(number, "answers") for number in range(3)]
 
 
-def test_future_that_was_pending_at_a_fork_raises_in_the_child(dispatcher: Dispatcher, kind: type[LoopFuture]) -> None:
-    pending, finished = kind(dispatcher), kind(dispatcher)
+def test_future_that_was_pending_at_a_fork_raises_in_the_child(dispatcher: Dispatcher) -> None:
+    pending, finished = LoopFuture(dispatcher), LoopFuture(dispatcher)
     finished.set_result(1)
     dispatcher.pid += 1
     for outcome in (pending.result, pending.exception):

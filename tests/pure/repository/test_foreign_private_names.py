@@ -1,7 +1,7 @@
 """Every use of another library's private name is listed here.
 
 The scan has no type information. It misses a name that a class in the same module also defines, and an override of a
-private name of a third-party or indirect base class. `LazyFuture` has such overrides, and checks them at run time.
+private name of a third-party or indirect base class.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ LISTED = {
         "_target": "_target_module",
         "_inheriting": "_is_importing_main",
     },
+    "coord/_platform/threads.py": {"_condition": "LoopFuture"},
     "coord/_platform/modules.py": {"_initializing": "is_importing"},
     f"{PARTICIPANTS}/asyncpg_driver.py": {"_con": "_without_proxy"},
     f"{PARTICIPANTS}/django.py": {"_from_testcase": "_is_from_test_case"},

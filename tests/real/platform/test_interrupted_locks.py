@@ -16,10 +16,9 @@ from coord._backends import extras
 from coord._features.calls.caller import caller_of
 from coord._logs import logs
 from coord._platform import forks
-from coord._platform.lazy_future import LazyFuture
 from coord._platform.mutexes import new_lock, new_rlock
 from coord._platform.statements import InterruptSafeCondition
-from coord._platform.threads import Dispatcher, ReentrantEvent
+from coord._platform.threads import Dispatcher, LoopFuture, ReentrantEvent
 from coord.metrics import collector, local
 from coord.metrics.periodic_writer import PeriodicWriter
 from support.interruptions import Interrupt, interrupt_everywhere
@@ -215,10 +214,17 @@ def test_an_event_that_the_loop_sets():
         assert is_free(event._reentrant), error
 
 
+def test_a_wait_for_a_future():
+    future = LoopFuture(Dispatcher("unused"))
+    future.set_result(None)
+    for error in interrupt_everywhere(future.result, (*WITH_STDLIB, "concurrent.futures._base")):
+        assert is_free(future._condition), error
+
+
 @pytest.mark.parametrize("kind", ["future", "barrier", "forked barrier"])
 def test_conditions_that_the_loop_needs(kind):
     if kind == "future":
-        owner = LazyFuture(Dispatcher("unused"))
+        owner = LoopFuture(Dispatcher("unused"))
     else:
         owner = coord.Node(registry=None).double_barrier("barrier", 2)
         owner._carry_over(forked=kind == "forked barrier")

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Protocol
 
 from coord._client.view import LeaderRow, LockFacts
-from coord._consensus.machine import transaction_rows
+from coord._consensus.machine import commands, transaction_rows
 from coord._consensus.machine.state_machine import Machine
 from coord._consensus.machine.transaction_commands import decision_of
 from coord._consensus.machine.transaction_table import INTENT
@@ -66,9 +66,14 @@ def is_held(replica: QueriedState, name: object, session: int, request: int, tok
 
 
 def transaction_stem(replica: QueriedState, session: int, group_number: int) -> tuple[str | None, int]:
-    """Return the session's transaction ID prefix and the cluster protocol version. The prefix is None if the session
-    is not open. Any thread may call this."""
+    """Return the session's transaction ID prefix and the cluster protocol version. Any thread may call this.
+
+    The prefix is None if the session is not open, or while a leader of 0.10.0 keeps the group at a version without
+    transactions. A commit that this version rejects could otherwise succeed later, when it is resent after the raise.
+    """
     machine = replica.machine
+    if machine.protocol < commands.SINCE[commands.COMMIT]:
+        return None, machine.protocol
     return transaction_rows.stem_of(machine, session, group_number), machine.protocol
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 import coord
-from coord._consensus.machine import outcomes
+from coord._consensus.machine import commands, outcomes
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._features.calls.caller import caller_of
 from coord._features.transactions.participants.base import FORMAT_ID
@@ -128,6 +128,14 @@ def test_protocol_2_presumes_an_abort_and_only_logs_a_foreign_branch(group, capl
         assert (list(database.prepared), group["b"].transactions.in_doubt()) == ([foreign], [])
     logs.flush(60)
     assert caplog.text.count(foreign.gtrid) == 1
+
+
+def test_no_transaction_starts_while_the_protocol_version_would_reject_its_commit(group, monkeypatch):
+    """A leader of 0.10.0 can keep a group at version 1."""
+    monkeypatch.setitem(commands.SINCE, commands.COMMIT, commands.ANY_VERSION)
+    with pytest.raises(coord.Unavailable):
+        commit(group["a"], database := database_of(group))
+    assert not database.prepared
 
 
 def test_recovery_under_another_name_keeps_the_row_of_an_intent(group):

@@ -30,6 +30,7 @@ from coord._features.coordinator import Coordinator, backend_of, set_backend
 from coord._platform.clock import clock
 from coord._platform.sockets import socket_pair
 from coord._platform.threads import Cancellation, Cancelled, Waitable, join
+from coord.errors import CoordError
 from coord.options import Options
 
 #: Seconds allowed for finding a member.
@@ -103,6 +104,13 @@ class _Deadline(Cancellation):
     def check(self) -> None:
         if clock() >= self._at:
             raise Cancelled
+
+    def run(self, function: Callable[[], Any]) -> Any:
+        try:
+            return super().run(function)
+        except CoordError:
+            self.check()  # the wait for a single response cannot be cancelled, but its late failure is a timeout too
+            raise
 
     def wait(self, waits: Waitable, predicate: Callable[[], bool], seconds: float | None) -> object:
         left = max(0.0, self._at - clock())

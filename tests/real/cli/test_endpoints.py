@@ -13,6 +13,7 @@ from contextlib import ExitStack
 import pytest
 
 from coord._backends.control import held_locks, operations
+from coord._backends.control.errors import TIMEOUT, CommandError
 from coord._backends.etcd.view import EtcdView
 from coord._client.watches import Event
 from coord._consensus.security.permissions import Permissions
@@ -123,6 +124,16 @@ def test_the_timeout_ends_a_watch_that_never_waits(members, monkeypatch):
     monkeypatch.setattr(operations, "_events", lambda *_: (Event("put", "k", 1, at) for at in itertools.count()))
     done = run("watch", "--changes-only", "--timeout", "0.2", *members.flags)
     assert (done.returncode, done.stderr) == (0, "")
+
+
+def test_a_failure_after_the_deadline_is_a_timeout(members, monkeypatch):
+    def fail(*_):
+        raise Unavailable("no member can be reached")
+
+    monkeypatch.setattr(operations, "list_sessions", fail)
+    with pytest.raises(CommandError, match="the group is not responding") as caught:
+        in_process.InProcessConnection(members.here).rows("sessions", reply_timeout=0.0, timeout=1.0)
+    assert caught.value.code == TIMEOUT
 
 
 def test_listing_sessions_needs_read_access_to_all_keys():

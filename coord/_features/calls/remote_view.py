@@ -42,7 +42,7 @@ from coord._client.view import (
 )
 from coord._client.watches import Watch
 from coord._consensus.machine.cluster_clock import NANOSECONDS
-from coord._consensus.machine.commands import KEY_BYTES_MAX
+from coord._consensus.machine.commands import COMMIT, KEY_BYTES_MAX, SINCE
 from coord._consensus.machine.config_store import ConfigStore
 from coord._consensus.machine.lock_table import HoldRecord, Waiting
 from coord._consensus.machine.records import KeyRecord
@@ -492,8 +492,9 @@ class RemoteView(ConsensusView):
         return tuple(self.query("pins", name).value)
 
     def stem(self, session: int, timeout: float) -> str | None:
-        stem: str | None = self.query("stem", session, timeout=timeout).value[0]
-        return stem
+        stem, version = self.query("stem", session, timeout=timeout).value
+        # A member of 0.10.0 leaves this check to its clients. See `coord._member.queries.transaction_stem`.
+        return stem if version >= SINCE[COMMIT] else None
 
     def transaction(self, id: str, timeout: float) -> Row:
         return tuple(self.query("transaction", id, timeout=timeout, linearizable=True).value)

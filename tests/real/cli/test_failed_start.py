@@ -16,7 +16,7 @@ from unittest.mock import Mock
 import pytest
 
 import coord
-from coord._backends import helper, start_error
+from coord._backends import helper, host, start_error
 from coord._backends.client import ClientBackend
 from coord._backends.member import MemberBackend
 from coord._backends.start_error import START_ERROR_FILE, read_start_error, record_start_error
@@ -28,7 +28,7 @@ from coord.cli.diagnostics.checks import ERROR, PASSED, WARNING
 from coord.cli.diagnostics.start_checks import check_data
 from support.command_line import environment, error_line, output, run
 from support.releases import PREVIOUS, unpack
-from support.waiting import MAX_WAIT, until
+from support.waiting import LONG_WAIT, MAX_WAIT, until
 
 OPTIONS = coord.Options(wal_segment_bytes=64 << 10, session_ttl=200.0, disk_stall_timeout=300.0)
 SETTINGS = {"options": OPTIONS, "registry": None}
@@ -70,6 +70,12 @@ def no_wait_for_takeover(monkeypatch):
     monkeypatch.setattr(doctor, "_ANSWER_SECONDS", 0.0)
 
 
+@pytest.fixture(autouse=True)
+def no_fallback_to_a_thread(monkeypatch):
+    """On a busy machine, a helper process may load so slowly that the member would run on a thread instead."""
+    monkeypatch.setattr(host, "_LOAD_SECONDS", MAX_WAIT)
+
+
 @pytest.fixture
 def path(workdir):
     with node(workdir / "d") as member:
@@ -85,7 +91,10 @@ def path(workdir):
         node,
         lambda path: coord.open(data_dir=path, **SETTINGS),
         lambda path: coord.from_env(data_dir=path, **SETTINGS),
-        pytest.param(lambda path: coord.open(data_dir=path, mode="process", **SETTINGS), marks=pytest.mark.posix),
+        pytest.param(
+            lambda path: coord.open(data_dir=path, mode="process", timeout=LONG_WAIT, **SETTINGS),
+            marks=pytest.mark.posix,
+        ),
     ],
     ids=["Node", "open", "from_env", "helper"],
 )
@@ -174,7 +183,7 @@ def test_a_failed_takeover_is_recorded(path, monkeypatch):
 def test_the_death_of_a_starting_helper_process_is_recorded(path, monkeypatch):
     monkeypatch.setattr(helper.Helper, "_send_start", lambda self, timeout: self._send(helper.STOP, 0.0))
     with pytest.raises(coord.CoordError, match="died"):
-        start(coord.open(data_dir=path, mode="process", **SETTINGS))
+        start(coord.open(data_dir=path, mode="process", timeout=LONG_WAIT, **SETTINGS))
     assert "died" in read_start_error(str(path)).error
 
 

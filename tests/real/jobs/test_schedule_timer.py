@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -31,7 +32,9 @@ def here():
 
 def make_due(here, count=1):
     until(lambda: len(here.config.keys("coord/schedule/")) == count)
-    caller_of(here).loop.wall_clock = lambda: T + HOUR + 1
+    # The clock must run from here on, because a check that cannot start the run is repeated after a delay.
+    offset = T + HOUR + 1 - time.monotonic()
+    caller_of(here).loop.wall_clock = lambda: time.monotonic() + offset
 
 
 def schedule_threads():

@@ -168,7 +168,7 @@ def test_the_django_example(directory, interface):  # noqa: F811
             settings.write("APPEND_SLASH = False\n")
             settings.write('MIDDLEWARE = [*MIDDLEWARE, "django.contrib.auth.middleware.LoginRequiredMiddleware"]\n')
             urls.write_text(urls.read_text() + "last_run.login_required = False\n")
-        else:  # the prefix that earlier releases documented
+        else:  # a prefix with a trailing slash works too
             urls.write_text(urls.read_text().replace('path("coord",', 'path("coord/",'))
     run("manage.py", "shell", "-c", USERS, directory=directory)
     with Server(directory, *SERVERS[interface], cwd=directory) as server:

@@ -16,7 +16,6 @@ from coord._features.jobs.definition import DECLARED
 from coord._features.jobs.invocation import JobInvocation
 from coord._features.jobs.listing import find_job
 from coord._features.jobs.store import CoordinatorStore
-from coord._member.state import ReplicaState
 from coord.testing import Group
 from simulated.jobs.deployment import DAY, HOUR, MINUTE, NOON
 from simulated.jobs.shortcuts import fail, logged, seconds, store
@@ -170,7 +169,7 @@ def test_a_cancel_that_the_group_cannot_perform_changes_nothing(single, monkeypa
             operations.cancel(store(single), "job", "operator")
         return attempts(single)[0].state
 
-    monkeypatch.setattr(ReplicaState, "protocol_version", 0)  # as on etcd
+    monkeypatch.setattr(type(caller_of(single["a"]).running_loop().engine), "protocol_version", 0)  # as on etcd
     assert job() == "running"
 
 

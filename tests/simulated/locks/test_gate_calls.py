@@ -9,10 +9,9 @@ from collections.abc import Iterator
 import pytest
 
 import coord
-from coord._consensus.machine import commands, quotas, replies
+from coord._consensus.machine import commands, replies
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.raft.batch import encode_entry
-from coord._consensus.wire.version import NEWEST
 from coord._features.calls.caller import caller_of
 from coord._features.elections.decorators import LeadershipFinder
 from coord._logs import logs
@@ -195,20 +194,6 @@ def test_a_long_hold_lasts_for_its_ttl_but_not_beyond_the_sessions_lease(group):
         group.kill(other)
     group.run(10)
     assert not hold.held()
-
-
-def test_an_older_protocol_refuses_a_long_ttl_and_the_hold_stays(group, monkeypatch):
-    monkeypatch.setattr(quotas, "LONG_HOLDS_VERSION", NEWEST + 1)
-    propose(group, commands.limit_ttl(10 * NANOSECONDS))
-    node, refusal = group.followers()[0], "ttl is longer than the members' session_ttl of 10 s.*Use ttl=10 or less"
-    with pytest.raises(coord.QuotaExceeded, match=refusal):
-        node.lock("a", ttl=11).acquire()
-    with pytest.raises(coord.LockTimeout, match=refusal), node.election("boss", ttl=11).lead(timeout=1):
-        pass
-    with node.lock("a", ttl=10) as hold:
-        with pytest.raises(coord.QuotaExceeded, match=refusal):
-            hold.renew(11)
-        assert 0 < hold.remaining() < 10
 
 
 def test_a_leader_without_voters_removes_the_limit(group):

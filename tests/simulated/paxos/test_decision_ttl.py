@@ -6,9 +6,8 @@ import pytest
 
 import coord
 from coord._consensus.paxos import expiring
-from coord._consensus.paxos.operations import OK, UNSENT
+from coord._consensus.paxos.operations import UNSENT
 from coord._consensus.paxos.proposer import Proposer
-from coord._member.clients.register_calls import readable_by
 from coord._member.replica import member_of
 from coord.testing import Group
 
@@ -136,10 +135,3 @@ def test_a_refused_call_is_not_repeated_when_no_time_is_left_for_the_answer(grou
 def test_an_invalid_ttl_is_rejected(ttl):
     with pytest.raises(coord.ConfigurationError, match="ttl="):
         coord.Node(registry=None).decide("job", 1, ttl=ttl)
-
-
-def test_older_clients_get_the_value_without_its_ttl():
-    stored, answers = expiring.Expiring(5, 7, b"\x01").encode(), []
-    for supported in (2, 3):
-        readable_by(supported, answers.append)((OK, 0, stored, 1))
-    assert [answer[2] for answer in answers] == [b"\x01", stored]

@@ -167,6 +167,10 @@ def identity(value: Any) -> Hashable:
     return (dict, json.dumps(_to_json(value), sort_keys=True))
 
 
+class HistoryViolation(AssertionError):
+    """A history violates one of coord's guarantees, or the checker could not decide whether it does."""
+
+
 class HistoryError(ValueError):
     """A history was recorded incorrectly, or its file cannot be read."""
 

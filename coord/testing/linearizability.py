@@ -5,8 +5,7 @@ search removes ("lifts") a call that precedes every remaining return if the mode
 lifted calls with the resulting state. It backtracks when it reaches a return whose call could not be lifted.
 
 The problem is NP-complete, so the number of steps is limited. Beyond the limit, the result is UNDECIDED, which counts
-as a failure. Keep histories small, at about ten clients per key and a few hundred operations. `coord.testing.revisions`
-has checks that need no search.
+as a failure. Keep histories small, at about ten clients per key and a few hundred operations.
 """
 
 from __future__ import annotations
@@ -16,7 +15,6 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from coord.testing.anomalies import HistoryViolation
 from coord.testing.history import (
     CONFLICT,
     DELETE,
@@ -32,6 +30,7 @@ from coord.testing.history import (
     UNKNOWN,
     WRITES,
     Found,
+    HistoryViolation,
     Operation,
     identity,
 )

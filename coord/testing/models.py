@@ -54,7 +54,7 @@ class ConfigModel:
     The state is (position, entries). `position` is the log index of the last write, or a lower bound for it, and each
     entry is a key's (value, revision). A revision that no response contained is stored as a negative lower bound, so -7
     means revision 7 or later. It becomes exact when a response contains it or a condition on it succeeds. It must also
-    be below the revision of the next write to another key, but only `coord.testing.revisions` checks that.
+    be below the revision of the next write to another key, which this model does not check.
     """
 
     def __init__(self, keys: Sequence[str]) -> None:

@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
-from coord.testing import anomalies
 from coord.testing.history import CONFLICT, FAILED, OK, UNKNOWN, UNSAID, Change, Found, Operation
+from support.checkers import anomalies
 
 FOREVER = float("inf")
 KINDS = ("put", "put", "get", "get", "look", "delete", "compare_and_set", "transaction")

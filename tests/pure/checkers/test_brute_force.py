@@ -14,9 +14,9 @@ import pytest
 from coord.testing.history import CONFLICT, DELETE, GET, OK, UNSAID, WRITES, Operation
 from coord.testing.linearizability import LINEARIZABLE, UNDECIDED, check, check_config
 from coord.testing.models import ConfigModel
-from coord.testing.revisions import check_revisions
 from pure.checkers.brute_force import is_possible
 from pure.checkers.generate import Group, Run, Shape, perturb
+from support.checkers.revisions import check_revisions
 from support.register_model import RegisterModel
 
 HISTORIES = int(os.environ.get("COORD_CHECKER_HISTORIES", "150"))

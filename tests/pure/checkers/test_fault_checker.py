@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from coord.testing.anomalies import HistoryViolation
+from coord.testing.history import HistoryViolation
 from coord.testing.linearizability import UNDECIDED, Judgement
 from real.campaigns.faults import checker, second_opinion
 from real.campaigns.faults.checker import Alone

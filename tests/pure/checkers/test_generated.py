@@ -6,8 +6,8 @@ import pytest
 
 from coord.testing.linearizability import LINEARIZABLE, VIOLATION, check, check_config
 from coord.testing.models import ConfigModel
-from coord.testing.revisions import check_revisions
 from pure.checkers.generate import SPOILERS, Group, Shape, Spoiler, spoiled
+from support.checkers.revisions import check_revisions
 from support.sample_sizes import seeds
 
 #: Workloads: default, without failures, highly concurrent, with unknown outcomes, and with responses that lack

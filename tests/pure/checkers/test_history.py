@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 
-from coord.testing.anomalies import STALE_READ, HistoryViolation
 from coord.testing.history import (
     CONFLICT,
     FAILED,
@@ -20,14 +19,16 @@ from coord.testing.history import (
     Found,
     History,
     HistoryError,
+    HistoryViolation,
     Operation,
     Watched,
     identity,
 )
 from coord.testing.linearizability import UNDECIDED, check, check_config
 from coord.testing.models import ConfigModel, LockModel
-from coord.testing.revisions import check_revisions
 from pure.checkers.text import history
+from support.checkers.anomalies import STALE_READ
+from support.checkers.revisions import check_revisions
 from support.register_model import RegisterModel
 
 VALUES: list[Any] = [None, True, 0, 1.5, "text", b"\x00\xff", [1, b"x", {"$bytes": "00"}], {"$$a": {"b": b""}}, {}]

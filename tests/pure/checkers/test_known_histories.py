@@ -6,8 +6,8 @@ import pytest
 
 from coord.testing.linearizability import VIOLATION, check, check_config
 from coord.testing.models import ConfigModel
-from coord.testing.revisions import check_revisions
 from pure.checkers.known_histories import Case, cases
+from support.checkers.revisions import check_revisions
 
 CASES = cases()
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from coord.testing.anomalies import STALE_READ
 from coord.testing.history import Found, Operation
 from coord.testing.linearizability import LINEARIZABLE, VIOLATION, check_config
-from coord.testing.revisions import check_revisions
 from pure.checkers.generate import Group, Run, Shape, last_found
+from support.checkers.anomalies import STALE_READ
+from support.checkers.revisions import check_revisions
 from support.work import events
 
 KINDS = ("put", "get", "compare_and_set")

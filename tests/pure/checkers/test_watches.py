@@ -6,11 +6,11 @@ import random
 
 import pytest
 
-from coord.testing import anomalies
 from coord.testing.history import Change, Watched
-from coord.testing.watches import check_resumed, check_watch
 from pure.checkers.generate import Group, Shape
 from pure.checkers.text import changes
+from support.checkers import anomalies
+from support.checkers.watches import check_resumed, check_watch
 
 LOG = "3 a/x=1, 5 a/y=1, 7 b/z=1, 8 a/x=2, 8 b/z=2, 11 no a/y, 12 a/x=3, 15 a/y=4"
 

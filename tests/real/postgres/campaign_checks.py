@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from coord.testing import history, linearizability, revisions
+from coord.testing import history, linearizability
 from real.campaigns.deployed import checks
 from real.campaigns.faults.record import Recorded, read_records
+from support.checkers import revisions
 
 
 def check_locks(deployment):

@@ -9,7 +9,7 @@ from coord.testing import history as records
 from coord.testing.history import UNSAID, Change, Found, History, Operation
 from coord.testing.linearizability import check_config
 from coord.testing.process import SimProcess
-from coord.testing.revisions import check_revisions
+from support.checkers.revisions import check_revisions
 
 if TYPE_CHECKING:
     from simulated.simulation.simulator import GroupSimulation

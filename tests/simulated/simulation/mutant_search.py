@@ -88,7 +88,7 @@ def search(name: str, start: int = 1, budget: int = BUDGET, chaos_seconds: float
 
 def checker_of(error: AssertionError) -> str:
     """Return the kind of checker that raised `error`."""
-    from coord.testing.anomalies import HistoryViolation
+    from coord.testing.history import HistoryViolation
     from simulated.simulation.simulator import Stuck
     from simulated.simulation.truth import Violation
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from coord.testing import history
 from coord.testing.linearizability import UNDECIDED, check_config
-from coord.testing.revisions import check_revisions
-from coord.testing.watches import check_watch
 from real.campaigns.faults.checker import Log, build_log
 from real.campaigns.faults.record import CONFLICT, OK, REFUSED, UNKNOWN, Call, Recorded, Watched
+from support.checkers.revisions import check_revisions
+from support.checkers.watches import check_watch
 
 _KINDS = {
     "put": history.PUT,

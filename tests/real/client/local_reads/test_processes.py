@@ -16,7 +16,7 @@ import coord
 from coord._consensus.storage.holder import holder_of
 from coord._features.calls.caller import caller_of
 from coord.testing.history import GET, History
-from coord.testing.revisions import check_revisions
+from support.checkers.revisions import check_revisions
 from support.pausing import pause
 from support.ports import free_addresses
 from support.releases import PREVIOUS, unpack

@@ -12,17 +12,6 @@ from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterator
 
-from coord.testing.anomalies import (
-    DIRTY_READ,
-    FUTURE_READ,
-    LOST_WRITE,
-    NEVER_WRITTEN,
-    REVISION_REUSED,
-    SPLIT_TRANSACTION,
-    WRITTEN_TWICE,
-    WRONG_VALUE,
-    Report,
-)
 from coord.testing.history import (
     CONFLICT,
     DELETE,
@@ -34,6 +23,17 @@ from coord.testing.history import (
     Found,
     Operation,
     identity,
+)
+from support.checkers.anomalies import (
+    DIRTY_READ,
+    FUTURE_READ,
+    LOST_WRITE,
+    NEVER_WRITTEN,
+    REVISION_REUSED,
+    SPLIT_TRANSACTION,
+    WRITTEN_TWICE,
+    WRONG_VALUE,
+    Report,
 )
 
 

@@ -13,7 +13,19 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 
-from coord.testing.anomalies import (
+from coord.testing.history import (
+    CONFLICT,
+    DELETE,
+    GET,
+    LOOK,
+    OK,
+    WRITES,
+    Change,
+    Found,
+    Operation,
+    identity,
+)
+from support.checkers.anomalies import (
     FALSE_CONFLICT,
     FUTURE_READ,
     LOST_UPDATE,
@@ -28,19 +40,7 @@ from coord.testing.anomalies import (
     WRONG_VERSION,
     Report,
 )
-from coord.testing.history import (
-    CONFLICT,
-    DELETE,
-    GET,
-    LOOK,
-    OK,
-    WRITES,
-    Change,
-    Found,
-    Operation,
-    identity,
-)
-from coord.testing.known_log import KnownLog, never_vanishes
+from support.checkers.known_log import KnownLog, never_vanishes
 
 
 def check_revisions(

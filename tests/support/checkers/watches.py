@@ -8,14 +8,14 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-from coord.testing.anomalies import (
+from coord.testing.history import Change, Watched, identity
+from support.checkers.anomalies import (
     WATCH_DUPLICATE,
     WATCH_FOREIGN,
     WATCH_GAP,
     WATCH_REORDER,
     Report,
 )
-from coord.testing.history import Change, Watched, identity
 
 _NO_END = float("inf")
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from coord.testing.history import Operation
+from coord.testing.history import HistoryViolation, Operation
 
 #: A read missed a write that had been acknowledged, or seen by another read, before this read started.
 STALE_READ = "stale read"
@@ -49,10 +49,6 @@ WATCH_FOREIGN = "unexpected watch event"
 
 #: How many anomalies a report prints.
 _SHOWN = 10
-
-
-class HistoryViolation(AssertionError):
-    """A history violates one of coord's guarantees, or the checker could not decide whether it does."""
 
 
 @dataclass(slots=True, frozen=True)

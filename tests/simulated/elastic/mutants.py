@@ -116,7 +116,7 @@ MUTANTS = {
         "recovery_then_recreation", _FALLING, Edit(epoch, "gate_command", "ahead + CLOCK_SKEW", "CLOCK_SKEW")
     ),
     "the wait has no margin for clock skew": Mutant(
-        "slow_successor", _FALLING, Edit(epoch, "gate_command", " + CLOCK_SKEW", "")
+        "recovery_then_recreation", _FALLING, Edit(epoch, "gate_command", " + CLOCK_SKEW", "")
     ),
     "tokens count whole minutes": Mutant(
         "slow_successor", _FALLING, Edit(gate_commands, "apply", "token - index", "token >> EPOCH_SHIFT << EPOCH_SHIFT")

@@ -16,10 +16,7 @@ FIRST_SEEDS = {
     "a proposer ignores an accepted membership": 3,
     "a needed voter is demoted": 1,
     "a missing voter is demoted without a successor": 1,
-    "the wait ends before the epoch's minute": 4,
-    "exact tokens start in the current minute": 5,
     "a recovery does not wait for its clock to reach the known tokens": 2,
-    "the wait has no margin for clock skew": 4,
     "the wait is shorter than session_ttl": 1,
 }
 

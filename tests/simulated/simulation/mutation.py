@@ -66,6 +66,7 @@ class Mutant:
     def knobs_of(self, seed: int) -> Knobs:
         knobs = draw(seed)
         knobs.registers, knobs.cached_locks, knobs.revoke_every = False, 0.0, NEVER  # they have mutants of their own
+        knobs.older_leaders = 0.0  # so do these
         # Load hides bugs that show only in an idle group. Profiles that need these two enable them.
         knobs.steady_load, knobs.reset_every = False, NEVER
         del knobs.options["snapshot_bytes"]  # each simulation chooses how often it takes snapshots

@@ -154,7 +154,7 @@ def _on_main_ended() -> None:
     _has_main_ended = True
     server.begin_exit()
     try:
-        if running() and exit_threads.despite_duplicate_signals(exit_threads.has_application_ended):
+        if bool(running()) and exit_threads.despite_duplicate_signals(exit_threads.has_application_ended):
             _drain()
         else:
             atexit.register(_drain)  # the newest handler runs first, once those threads have ended

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from coord._consensus.wire.version import NEWEST
 from coord._member.seeds import Seeds
 
 
@@ -33,8 +32,6 @@ class StartArguments:
     join: bool = False
     #: If set, `peers` contains only the member itself.
     seeds: Seeds | None = None
-    #: The newest protocol version of the member's release.
-    max_version: int = NEWEST
 
 
 class Clock:

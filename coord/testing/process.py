@@ -221,7 +221,6 @@ class SimProcess:
             known.fingerprint,
             known.group_number,
             slot=0,
-            max_version=self.start.max_version,
         )
         # Set before the constructor runs, which already uses it.
         self.replica = WatchedReplica.__new__(WatchedReplica)

@@ -116,7 +116,6 @@ def test_a_restart_with_the_same_data_does_not_wait_for_clients(directory: Path)
 
 @pytest.mark.parametrize("names", ["abc", "ab"])
 def test_a_fixed_group_waits_if_all_of_its_directories_are_deleted(directory: Path, opened: Opener, names: str) -> None:
-    """Without one of its members, the group stays at a protocol version that has no gate."""
     peers = dict(zip("abc", free_addresses(), strict=False))
 
     def start_all() -> list[coord.Coordinator]:

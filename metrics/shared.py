@@ -267,7 +267,8 @@ class SharedSource:
         paused = {one["pid"] for one in contents if one.get("member") and one["gauges"] and one not in members}
         for content in contents:
             total.add_counters(content.get("counters", {}))
-            if content["pid"] in paused and now - content["at"] >= _STALE_SECONDS:
+            # A file outlives its writer, which may have run a release that stored no pid.
+            if content.get("pid") in paused and now - content["at"] >= _STALE_SECONDS:
                 continue
             if content in members or not (content.get("member") or any(_has_expired(content, one) for one in members)):
                 for key, value in content.get("gauges", {}).items():

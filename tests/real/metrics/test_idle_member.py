@@ -60,6 +60,14 @@ def test_a_file_without_periodic_writes_expires_after_the_first_scrape(tmp_path,
         file.close()
 
 
+def test_the_counts_that_an_earlier_release_left_without_a_pid_are_exported(tmp_path):
+    (tmp_path / "identity").touch()
+    file = MetricsDirectory(str(tmp_path)).claim()
+    file.write({"counters": {("coord_locks_lost_total",): 3}, "gauges": {}, "member": False, "at": 0.0})
+    file.close()
+    assert shared.SharedSource("g", "a", str(tmp_path)).read()["coord_locks_lost_total",] == 3
+
+
 def test_the_scrape_mark_moves_to_a_replaced_directory_and_is_released_with_its_source(tmp_path):
     path = tmp_path / "data"
     source, directory = shared.SharedSource("g", "a", str(path)), MetricsDirectory(str(path))

@@ -192,15 +192,6 @@ def open_process(process: ProcessIdentity) -> int:
     return fd
 
 
-def may_be_alive(process: ProcessIdentity) -> bool:
-    """Return False if the process has exited or released its lock. Raises OSError if that cannot be determined."""
-    if process.host == _BY_LOCK:
-        return is_running(process)
-    if process.host.partition("/")[0] != _host().partition("/")[0]:
-        return False  # it ran before the last reboot
-    return not has_exited(process)
-
-
 def has_only_zombies(group: int) -> bool:
     """Return whether /proc shows that a process group has ended, although its processes have not been reaped."""
     members = []

@@ -111,7 +111,12 @@ class Waiter:
 
     def wait_idle(self, seconds: float) -> bool:
         """Wait like `wait`, but leave the switch interval alone. Use this if no request is in flight."""
-        return wait_in_slices(lambda timeout: self._lock.acquire(timeout=timeout), max(0.0, seconds))
+        cancellation = _cancellations.get(threading.get_ident())
+        limit = seconds if cancellation is None else min(seconds, cancellation.deadline - clock())
+        is_answered = wait_in_slices(lambda timeout: self._lock.acquire(timeout=timeout), max(0.0, limit))
+        if not is_answered and limit < seconds:
+            raise Cancelled
+        return is_answered
 
 
 #: The threads that callers wait for, each with its pid. The garbage collector may run a finalizer on such a thread. If
@@ -199,8 +204,10 @@ class Cancellation:
     """Lets another thread cancel a blocking call.
 
     The cancellation takes effect in the call's current or next `wait_for` or `ReentrantEvent.wait`. A wait for the
-    response to a single request (`Waiter`) is not interrupted.
+    response to a single request (`Waiter`) is interrupted only at `deadline`.
     """
+
+    deadline = math.inf
 
     def __init__(self) -> None:
         self._cancelled = False

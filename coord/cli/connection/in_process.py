@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import os
 import random
 import threading
@@ -99,21 +98,22 @@ class _Deadline(Cancellation):
 
     def __init__(self, seconds: float | None) -> None:
         super().__init__()
-        self._at = math.inf if seconds is None else clock() + seconds
+        if seconds is not None:
+            self.deadline = clock() + seconds
 
     def check(self) -> None:
-        if clock() >= self._at:
+        if clock() >= self.deadline:
             raise Cancelled
 
     def run(self, function: Callable[[], Any]) -> Any:
         try:
             return super().run(function)
         except CoordError:
-            self.check()  # the wait for a single response cannot be cancelled, but its late failure is a timeout too
+            self.check()  # the operation's own timeout may have ended at the same time
             raise
 
     def wait(self, waits: Waitable, predicate: Callable[[], bool], seconds: float | None) -> object:
-        left = max(0.0, self._at - clock())
+        left = max(0.0, self.deadline - clock())
         if not (result := super().wait(waits, predicate, left if seconds is None else min(seconds, left))):
             self.check()
         return result

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 
+from coord._backends.control.client import MARGIN_SECONDS
 from coord._backends.control.errors import FAILED, OK, CommandError
 from coord.cli.connection.selection import selected
 from coord.cli.data.config import print_entry, replacement, value_of, warn_about_string
@@ -61,7 +62,7 @@ def put(args: argparse.Namespace) -> int:
 def ls(args: argparse.Namespace) -> int:
     with selected(args).connect() as client:
         arguments = {"prefix": args.prefix, "decisions": args.decisions, "timeout": args.timeout}
-        names = client.rows("registers", reply_timeout=args.timeout + 5.0, **arguments)
+        names = client.rows("registers", reply_timeout=args.timeout + MARGIN_SECONDS, **arguments)
     return report(args, names, map(printable, names))
 
 

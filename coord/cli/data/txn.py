@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 from typing import Any
 
+from coord._backends.control.client import MARGIN_SECONDS
 from coord._backends.control.errors import FAILED, OK, CommandError
 from coord.cli.connection.selection import selected
 from coord.cli.flags import add_node_arguments, add_timeout
@@ -49,7 +50,7 @@ def add_parser(subparsers: Subparsers) -> None:
 
 def ls(args: argparse.Namespace) -> int:
     with selected(args).connect() as client:
-        found = list(client.stream("transactions", reply_timeout=args.timeout + 5.0, timeout=args.timeout))
+        found = list(client.stream("transactions", reply_timeout=args.timeout + MARGIN_SECONDS, timeout=args.timeout))
     rows = [[one["id"], one["state"], f"{one['age']:.0f}s", one["owner"], _awaited(one)] for one in found]
     return report(args, found, table(("ID", "STATE", "AGE", "OWNER", "WAITS FOR"), rows, frozenset(("AGE",))))
 

@@ -5,7 +5,7 @@ A roster of acceptors does not prove that. A read also creates one, and so does 
 
 from __future__ import annotations
 
-from coord._backends.control.client import ControlClient
+from coord._backends.control.client import MARGIN_SECONDS, ControlClient
 from coord._backends.control.errors import CommandError
 from coord._consensus.machine.roster import Roster
 from coord._consensus.paxos.engine import has_stored_writes
@@ -19,7 +19,9 @@ def may_have_registers(client: ControlClient, timeout: float, *, is_local: bool 
         return bool(has_writes)
     try:
         return any(
-            client.rows("registers", reply_timeout=timeout + 5.0, prefix="", decisions=decisions, timeout=timeout)
+            client.rows(
+                "registers", reply_timeout=timeout + MARGIN_SECONDS, prefix="", decisions=decisions, timeout=timeout
+            )
             for decisions in (False, True)
         )
     except CommandError:

@@ -339,7 +339,7 @@ def test_malformed_responses_are_errors(workdir: Path, answer: bytes, problem: s
 
 
 def test_a_node_that_does_not_answer(workdir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(asking, "_MARGIN_SECONDS", 0.1)
+    monkeypatch.setattr(asking, "MARGIN_SECONDS", 0.1)
     with FakeNode(workdir, b"", hold=True) as fake, ControlClient(fake.address) as client:
         with pytest.raises(CommandError, match="is not responding") as caught:
             client.call("status", 0.1)

@@ -18,6 +18,7 @@ from coord._backends.etcd.view import EtcdView
 from coord._client.watches import Event
 from coord._consensus.security.permissions import Permissions
 from coord._member.clients import queries
+from coord._platform.threads import Waiter
 from coord.cli.connection import in_process
 from coord.errors import Unavailable
 from real.cli.deployments import Group, Servers
@@ -124,6 +125,29 @@ def test_the_timeout_ends_a_watch_that_never_waits(members, monkeypatch):
     monkeypatch.setattr(operations, "_events", lambda *_: (Event("put", "k", 1, at) for at in itertools.count()))
     done = run("watch", "--changes-only", "--timeout", "0.2", *members.flags)
     assert (done.returncode, done.stderr) == (0, "")
+
+
+def test_the_deadline_ends_the_wait_for_a_single_response(members, monkeypatch):
+    answered = []
+    monkeypatch.setattr(operations, "list_sessions", lambda *_: answered.append(Waiter().wait(MAX_WAIT)))
+    with pytest.raises(CommandError, match="the group is not responding") as caught:
+        in_process.InProcessConnection(members.here).rows("sessions", reply_timeout=0.0, timeout=1.0)
+    assert (caught.value.code, answered) == (TIMEOUT, [])
+
+
+@pytest.mark.parametrize("command", ["session end web", "lock release l"])
+def test_the_timeout_of_a_command_also_limits_its_listings(members, monkeypatch, command):
+    request, limits = in_process.InProcessConnection._request, {}
+
+    def record(self, operation, arguments, reply_timeout):
+        limits[operation] = reply_timeout
+        return request(self, operation, arguments, reply_timeout)
+
+    monkeypatch.setattr(in_process.InProcessConnection, "_request", record)
+    monkeypatch.setattr(operations, "end_session", lambda *_: None)
+    with members.here.lock("l"):
+        parsed(*command.split(), "--timeout", "30", *members.flags)
+    assert limits["sessions"] == max(limits.values()) == limits["end_session"]
 
 
 def test_a_failure_after_the_deadline_is_a_timeout(members, monkeypatch):

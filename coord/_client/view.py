@@ -193,6 +193,11 @@ class GroupView(Protocol):
         ...
 
     @property
+    def awaits_group(self) -> bool:
+        """Whether this is a worker of an elastic group that may not exist yet."""
+        ...
+
+    @property
     def has_moved(self) -> bool:
         """Whether a `coord move` was complete at the time of the last read. Never blocks."""
         ...

@@ -57,6 +57,7 @@ class EtcdView:
     """Implements `coord._client.view.GroupView`."""
 
     is_sole_copy = False
+    awaits_group = False
     has_moved = False
 
     def __init__(self, caller: Caller, loop: Loop, gateway: Gateway, layout: Layout) -> None:

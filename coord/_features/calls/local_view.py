@@ -58,6 +58,8 @@ class _ConfigOnFirstRead:
 class LocalView(ABC):
     """Implements the reads of `GroupView` on a `LocalCopy`. A subclass adds the operations that depend on the log."""
 
+    awaits_group = False
+
     def __init__(self, caller: Caller, loop: Loop) -> None:
         """Create the view. It must not be used before the loop is running."""
         self._caller = caller

@@ -23,7 +23,6 @@ from coord._consensus.machine.values import decode_value
 from coord._durations import in_seconds
 from coord._features.calls.caller import Caller
 from coord._features.calls.config_writes import check_max_age
-from coord._features.calls.remote_view import RemoteView
 from coord._features.config import reads
 from coord._features.config.own_keys import omitted_under
 from coord._features.config.retrying import Retry, check_known_outage, starts_retries
@@ -302,7 +301,7 @@ def describe_watch(prefix: str) -> str:
 
 def await_current_keys(caller: Caller, options: WatchOptions) -> None:
     """Wait until a watch that starts next gets current keys, or keys that are recent enough for `max_age`."""
-    if options.has_callback and caller.has_started and isinstance(caller.view, RemoteView) and caller.view.awaits_group:
+    if options.has_callback and caller.has_started and caller.view.awaits_group:
         return  # a first roll-out must not fail, and the callback gets current keys once this host has joined
     # The first attempt of a retried watch must return, even while a server is loading.
     timeout = caller.default_timeout if options.retry or options.timeout is not None else None

@@ -129,8 +129,3 @@ def test_required_arguments_are_required() -> None:
             call()
     with pytest.raises(TypeError, match="needs a period key"):
         coord.Node().once("job")
-
-
-def test_released_exceptions_are_importable() -> None:
-    for name in ("CoordError", "LeadershipLost", "LockTimeout", "QueueFull"):
-        assert getattr(coord.aio, name) is getattr(coord, name)

@@ -73,11 +73,11 @@ def test_a_django_template_reads_the_attributes_of_a_handle():
 def test_hints_make_nothing_callable(here):
     handles = here, here.lock("x"), here.election("x"), here.shards("x", count=1)
     assert not any(map(callable, handles))
-    assert type(coord.lock) is type(coord.watch) is type(sys)
 
 
 def test_hints_do_not_create_attributes(here):
     assert not any(hasattr(owner, name) for owner in (coord, here) for name in ("get", "close", "unknown"))
+    assert not hasattr(coord, "lock")
 
 
 def run(code, directory):
@@ -94,7 +94,7 @@ def test_subpackages_need_an_import(tmp_path):
             assert "import coord.aio" in str(error)
         assert not hasattr(coord, "aio") and "asyncio" not in sys.modules
         from coord import aio
-        assert coord.aio is aio and coord.lock.Lock is coord.Lock
+        assert coord.aio is aio
     """
     run(textwrap.dedent(code), tmp_path)
 

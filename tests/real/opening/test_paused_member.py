@@ -64,7 +64,7 @@ def error_of(function, *arguments, **keywords):
 
 def test_commands_name_the_process(worker, directory, monkeypatch):
     monkeypatch.setattr(status, "_REPLY_SECONDS", 0.1)
-    monkeypatch.setattr(client, "_MARGIN_SECONDS", 0.1)
+    monkeypatch.setattr(client, "MARGIN_SECONDS", 0.1)
     monkeypatch.setattr("coord.cli.connection.takeover._TAKEOVER_SECONDS", 0.1)
     advice = pause(worker)
     assert advice in error_line(5, "status", "-d", str(directory))

@@ -118,6 +118,31 @@ MUTANTS = {
         "falling token",
         Edit(Follower, "_epoch_row", "start_command(now)", "start_command(now // 60 * 60)"),
     ),
+    "the protocol version rises during the wait": Mutant(
+        "newer_worker_recovers_a_lost_upgrade",
+        "stopped process",
+        Edit(LogState, "common_protocol", " or self.machine.locks.gate.opens_at", ""),
+    ),
+    "an expiry raises the protocol version": Mutant(
+        "older_worker_returns_late_from_an_outage",
+        "stopped process",
+        Edit(LogState, "_expire", "self._await_return([session])", "pass"),
+    ),
+    "the end of the wait raises the protocol version": Mutant(
+        "older_worker_returns_late_from_an_outage",
+        "stopped process",
+        Edit(LogState, "_begin_epoch", "self._await_return(machine.sessions)", "pass"),
+    ),
+    "an epoch repeats a lost upgrade": Mutant(
+        "newer_worker_recovers_a_lost_upgrade",
+        "stopped process",
+        Edit(Follower, "_epoch_row", "state.machine.protocol", "known.machine.protocol"),
+    ),
+    "an older revision is adopted": Mutant(
+        "older_worker_recovers_a_lost_upgrade",
+        "older state",
+        Edit(Follower, "_may_replace", "new.store.revision >= old.store.revision", "True"),
+    ),
     "writes renew a session that was given up": Mutant(
         "schema_is_missing_briefly",
         "stuck",

@@ -2,9 +2,15 @@
 
 from __future__ import annotations
 
-from coord._backends.postgres.body import decode
+from coord._backends.postgres.body import Body, decode
+from coord._backends.postgres.link import RowId
 from coord._client.lock_request import GRANTED
+from coord._consensus.machine import commands
+from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._consensus.wire.version import NEWEST
+from coord._member.epoch import epoch_at
 from simulated.postgres.invariants import require
+from simulated.postgres.memory_database import UNIX_START
 from simulated.postgres.scripted_faults import SCENARIOS, scenario
 from simulated.postgres.virtual_group import Group
 from simulated.postgres.virtual_worker import Worker
@@ -13,6 +19,8 @@ __all__ = ["SCENARIOS"]
 
 #: Seconds from the server's return to the next grant.
 _WAIT = 12
+#: The protocol version of the oldest logs, and the same wait at that version.
+_OLDER, _OLDER_WAIT = 5, 75
 
 
 def _restart(group: Group) -> None:
@@ -255,3 +263,72 @@ def rows_are_deleted(group: Group) -> None:
     group.run(3)
     holder.freeze(1000)
     group.hold(group.start())
+
+
+def _start_on_older_log(group: Group) -> Worker:
+    """Store the first row of a log of protocol version 5, and start a worker that supports no newer version."""
+    now = UNIX_START + group.timeline.now
+    epoch = commands.set_epoch(epoch_at(now) - 1), 0  # the previous minute, so that it grants locks immediately
+    group.database.append(RowId(0, 0), Body(_OLDER, _OLDER, 0, 0, int(now * NANOSECONDS), epoch=epoch).encode(), True)
+    return group.start(newest=_OLDER)
+
+
+@scenario
+def restart_beside_an_older_worker(group: Group) -> None:
+    """The epoch ends the older worker's session, and the newer worker returns first."""
+    old = _start_on_older_log(group)
+    new = group.start()
+    group.hold(new)
+    old.freeze(5)
+    _restart(group)
+    group.hold(old, within=_OLDER_WAIT)
+    old.stop()
+    held = group.hold(new, within=2)
+    group.run(3)
+    _restart(group)
+    group.hold(new, "free", within=_WAIT)
+    require(new.is_valid(held), "lost lock", "after the upgrade")
+
+
+@scenario
+def older_worker_returns_late_from_an_outage(group: Group) -> None:
+    """Its session ends first by silence, and then by a restart. Finally, it does not return."""
+    old = _start_on_older_log(group)
+    new = group.start()
+    new.link.blocked_until = group.timeline.now + 20
+    old.link.blocked_until = group.timeline.now + 40
+    group.hold(old, within=45)
+    old.link.blocked_until = group.timeline.now + 90
+    _restart(group)
+    group.hold(old, "free", within=95)
+    old.kill()
+    group.until(lambda: new.engine.protocol_version == NEWEST, 330, "the upgrade")
+
+
+def _lose_the_upgrade(group: Group) -> Worker:
+    """Lose the row that raised the protocol version, an epoch and a grant. Return the frozen holder."""
+    _start_on_older_log(group).stop()
+    group.run(1)
+    kept = group.timeline.now
+    new = group.start()
+    require(new.engine.protocol_version == NEWEST, "scenario", "the protocol version has not risen")
+    _restart(group)
+    group.hold(new, within=_WAIT)
+    _pause(group, new)
+    _lose_rows_since(group, kept)
+    return new
+
+
+@scenario
+def older_worker_recovers_a_lost_upgrade(group: Group) -> None:
+    new = _lose_the_upgrade(group)
+    group.hold(group.start(newest=_OLDER), within=_OLDER_WAIT)
+    new.thaw()
+    group.hold(new, "free", within=_OLDER_WAIT)
+
+
+@scenario
+def newer_worker_recovers_a_lost_upgrade(group: Group) -> None:
+    _lose_the_upgrade(group).thaw()
+    group.run(3)
+    group.hold(group.start(newest=_OLDER), within=_OLDER_WAIT)

@@ -9,6 +9,7 @@ from unittest import mock
 
 from coord._backends.postgres import snapshots, state
 from coord._client.lock_request import GRANTED, LockRequest
+from coord._consensus.wire.version import NEWEST
 from coord.testing.timeline import Timeline
 from simulated.postgres.invariants import Invariants, require
 from simulated.postgres.memory_database import Database
@@ -37,9 +38,9 @@ class Group(ExitStack):
     def alive(self) -> list[Worker]:
         return [worker for worker in self.workers if worker.is_alive]
 
-    def spawn(self, **options: Any) -> Worker:
+    def spawn(self, *, newest: int = NEWEST, **options: Any) -> Worker:
         name = f"w{len(self.workers)}"
-        self.workers.append(Worker(name, self.seed, self.database, self.invariants, options, self.listens))
+        self.workers.append(Worker(name, self.seed, self.database, self.invariants, options, self.listens, newest))
         return self.workers[-1]
 
     def start(self, **options: Any) -> Worker:

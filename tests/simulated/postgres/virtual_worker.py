@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from contextlib import ExitStack
 from functools import partial
 from typing import Any
+from unittest import mock
 
+from coord._backends.postgres import body, composer, follower, state
 from coord._backends.postgres.engine import PostgresEngine
 from coord._backends.postgres.link import Row
 from coord._backends.postgres.state import LogState
@@ -17,6 +20,7 @@ from coord._client.watches import Watch
 from coord._consensus.machine import replies
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.commands import put
+from coord._consensus.wire.version import NEWEST
 from coord.errors import ClosedError
 from coord.options import Options
 from coord.testing.random_streams import stream
@@ -26,6 +30,8 @@ from simulated.postgres.memory_database import UNIX_START, Database, MemoryLink
 _STOP_SECONDS = 5.0
 #: Hashing is slow, so states are compared only at every few rows.
 _COMPARE_EVERY = 8
+#: The modules that import `NEWEST`.
+_KNOW_THE_VERSION = body, composer, follower, state
 
 
 class Worker:
@@ -37,8 +43,10 @@ class Worker:
         invariants: Invariants,
         settings: dict[str, Any],
         listens: bool,
+        newest: int,
     ) -> None:
-        """Start a worker with the options in `settings`."""
+        """Start a worker with the options in `settings`. It supports the protocol versions up to `newest`."""
+        self._newest = newest
         options = Options(**settings)
         self.name, self.invariants, self.timeline = name, invariants, database.timeline
         self._rng = rng = stream(seed, name)
@@ -118,7 +126,7 @@ class Worker:
         """Release the lock, or stop waiting for it."""
         if self.is_alive and self.invariants.holds.pop(request, None):
             self.post(partial(self.engine.requests.release, request, ignore))
-        elif (getattr(request, "take_claim", None) or request.give_up)():  # the name in earlier releases
+        elif request.take_claim():
             self.post(partial(self.engine.requests.abandon, request))
 
     def put(self, key: str, ttl: float = 0.0, size: int = 0) -> list[Any]:
@@ -193,7 +201,10 @@ class Worker:
             engine.end(ClosedError("stopped"))
             self.kill()
             return
-        seconds = (engine.iterate(now, reads=reads) - now) / self._rate
+        with ExitStack() as patches:
+            for module in _KNOW_THE_VERSION if self._newest != NEWEST else ():
+                patches.enter_context(mock.patch.object(module, "NEWEST", self._newest))
+            seconds = (engine.iterate(now, reads=reads) - now) / self._rate
         if engine.failure is not None:
             require(self.may_fail, "stopped process", f"{self.name}: {engine.failure}")
             self.kill()

@@ -6,13 +6,25 @@ from pathlib import Path
 
 import pytest
 
+import coord
 from coord._consensus.wire.version import NEWEST
+from coord._features.calls.caller import caller_of
 from real.member.history import History
 from real.member.workload import Workload
 from real.upgrade.mixed_groups import WRITES, Mixed, check_end, cluster_versions, install, use, wait_for
 from support.releases import RELEASE_0_10, unpack
+from support.waiting import MAX_WAIT
 
 CLIENT = Path(__file__).parent / "programs/locking_client.py"
+
+
+def gets_transaction_ids(group: Mixed) -> bool:
+    """Return whether a client of this release could start a transaction."""
+    with coord.connect([group.peers[member.name] for member in group.alive], timeout=MAX_WAIT) as client:
+        client.config.put("new/session", "is open", timeout=MAX_WAIT)
+        caller = caller_of(client)
+        session = caller.running_loop().engine.numbering.session
+        return caller.consensus("transactions").stem(session, MAX_WAIT) is not None
 
 
 @pytest.mark.parametrize("first", ["leader", pytest.param("follower", marks=pytest.mark.slow)])
@@ -32,11 +44,13 @@ def test_an_upgrade_raises_the_version_and_can_be_rolled_back(harness, first, tm
     with Workload(group, history, 1) as load:
         check_progress()
         assert cluster_versions(group) == {1}
+        assert not gets_transaction_ids(group), "a rejected commit could be applied after the raise"
         for release in (None, old):
             for member in order:
                 install(member, release)
                 check_progress()
             wait_for("the version has risen", lambda: cluster_versions(group) == {NEWEST}, group)
+        assert gets_transaction_ids(group)
         group.start("c")
         check_progress()
     load.check()

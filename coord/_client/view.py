@@ -17,7 +17,7 @@ from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.config_store import ConfigStore
 from coord._consensus.machine.records import KeyRecord
 from coord._consensus.wire.owner_names import shown
-from coord.errors import CoordError, OutcomeUnknown, TooStale, Unavailable
+from coord.errors import CoordError, ErrorKind, OutcomeUnknown, TooStale, Unavailable, with_kind
 
 if TYPE_CHECKING:
     from coord._consensus.machine.lock_table import Delay, HoldRecord, Waiting
@@ -370,13 +370,9 @@ def timeout_error(unsent: bool, seconds: float, why: str, leader: str | None) ->
     # Transactions drop the advice after the first "; ", because it does not apply to them.
     seconds = round(seconds, 3)  # often the remainder of a longer timeout
     if unsent:
-        return Unavailable(f"no answer within {seconds:g} s: {why}{_SAFE_TO_RETRY}", leader=leader)
+        error = Unavailable(f"no answer within {seconds:g} s: {why}{_SAFE_TO_RETRY}", leader=leader)
+        return with_kind(ErrorKind.NO_ANSWER, error)
     return OutcomeUnknown(f"no answer within {seconds:g} s: {why}{_CHECK_BEFORE_RETRY}", leader=leader)
-
-
-def is_no_answer(error: BaseException) -> bool:
-    """Return whether `error` is an Unavailable from `timeout_error`."""
-    return str(error).endswith(_SAFE_TO_RETRY)
 
 
 def without_retry_advice(error: BaseException) -> str:

@@ -21,7 +21,7 @@ from coord._member.refusals import Refusals
 from coord._member.state import ReplicaState
 from coord._member.survey import Survey
 from coord._reporting.group_facts import GroupFacts, LeaderFacts
-from coord.errors import Unavailable
+from coord.errors import Unavailable, not_ready
 
 #: A member whose state is older than this many seconds is lagging or partitioned.
 OLD_SECONDS = 10.0
@@ -176,7 +176,7 @@ class ReplicaStatus:
         core = self._replica.core
         why = "it is still catching up with its leader" if core.leader else self.why_no_leader()
         why = self.leader_connection_error() or why
-        return Unavailable(
+        return not_ready(
             f"Member {core.name!r} has no data yet: {self._refusals.reason or why}. Nothing was read. Retry, or "
             "call wait_ready() first.",
             leader=core.leader,

@@ -35,7 +35,7 @@ from coord._logs.logs import Log
 from coord._member.leader_tasks import limits_of
 from coord._member.snapshots import Background
 from coord._reporting.indexed_state import IndexedCopy
-from coord.errors import CoordError, IdentityError, Unavailable
+from coord.errors import CoordError, IdentityError, Unavailable, not_ready
 from coord.options import Options
 from coord.transports.base import Arrival, PeerEvent
 
@@ -164,7 +164,7 @@ class PostgresEngine(EngineBase):
         return self.freshness.is_blank
 
     def loading_error(self) -> Unavailable:
-        return Unavailable(f"Nothing was read, because the group's state has not been loaded: {self.problem}")
+        return not_ready(f"Nothing was read, because the group's state has not been loaded: {self.problem}")
 
     def lacks_majority(self) -> bool:
         return not self.link.is_open

@@ -30,7 +30,17 @@ from coord._platform.statements import InterruptSafeCondition
 from coord._platform.threads import copy_error
 from coord._process.coordinators.lifecycle import Lifecycle
 from coord._process.coordinators.serving import Serving
-from coord.errors import ClosedError, CoordError, ForkedError, OutcomeUnknown, QueueFull, Unavailable, Unsupported
+from coord.errors import (
+    ClosedError,
+    CoordError,
+    ForkedError,
+    OutcomeUnknown,
+    QueueFull,
+    Unavailable,
+    Unsupported,
+    not_ready,
+    with_kind,
+)
 from coord.options import Options
 
 Feature = Literal["cluster", "registers", "transactions"]
@@ -267,7 +277,7 @@ class Caller:
         why = ". Its member may be paused, or may be loading its data"
         if isinstance(engine, _Diagnosing):
             why = f": {engine.problem or 'the server has not responded'}"
-        return Unavailable(
+        return not_ready(
             f"The call timed out and had no effect, because {self.name!r} is still starting{why}. The start continues "
             "in the background. Retry, or call start() first."
         )
@@ -468,7 +478,7 @@ class Caller:
             return self.cut_short(unsent)
         error = self.view.no_answer(unsent, seconds)
         if timeout == 0 and isinstance(error, Unavailable) and self.view.is_ready():
-            return Unavailable(_NO_TIME, leader=error.leader)
+            return not_ready(_NO_TIME, error.leader)
         refusal = None if (loop := self.loop_with_engine) is None else loop.local.own.refusal
         if refusal is not None and isinstance(error, OutcomeUnknown):
             return OutcomeUnknown(f"{error}. {refusal}", leader=error.leader)
@@ -478,7 +488,7 @@ class Caller:
         """Return the exception of `no_answer` for a former leader's call that has timed out early."""
         error = self.view.no_answer(unsent, lost_terms.TRAPPED_SECONDS)
         error.args = (f"{str(error).rstrip('.')}. {_CUT_SHORT}",)
-        return error
+        return with_kind(None, error)  # the call has not used up its timeout
 
     def queue_full(self) -> QueueFull:
         """Return the exception for a write that exceeds this process's limit on pending writes."""

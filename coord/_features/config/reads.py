@@ -12,12 +12,12 @@ from datetime import timedelta
 from typing import Any, TypeVar
 
 from coord._client.moved import moved
-from coord._client.view import UNKNOWN, ConfigReader, is_no_answer
+from coord._client.view import UNKNOWN, ConfigReader
 from coord._features.calls.caller import Caller
 from coord._features.locks import blocks
 from coord._features.running.enclosing import is_inside_block, is_inside_work
 from coord._process.coordinators.lifecycle import State
-from coord.errors import PermanentError, TooStale, Unavailable
+from coord.errors import ErrorKind, PermanentError, TooStale, Unavailable, kind_of
 
 T = TypeVar("T")
 _Seconds = float | timedelta | None
@@ -130,7 +130,8 @@ class Attempts:
         self._subject = subject
         self._has_timeout = timeout is not None
         self._deadline = -math.inf
-        self._attempt_ends_at = math.inf
+        #: The next attempt has only a part of the read's time.
+        self._is_limited = False
         if timeout is None and caller.is_deferred and caller.serving.calls_outlast_outage():
             timeout = math.inf
             max_age = max_age if max_age == math.inf else None
@@ -157,9 +158,10 @@ class Attempts:
         if caller.serving.calls_outlast_outage():
             self.arguments.update(timeout=math.inf, max_age=None)
             return
-        if caller.clock() < self._attempt_ends_at:
+        is_no_answer = kind_of(error) == ErrorKind.NO_ANSWER
+        if not self._is_limited or not (is_no_answer or kind_of(error) == ErrorKind.NOT_READY):
             # Either more time would not help, or the attempt has had all the time.
-            if is_no_answer(error):
+            if is_no_answer:
                 _record_failure(caller)
             raise error
         loop = caller.loop_with_engine
@@ -173,14 +175,13 @@ class Attempts:
                 self._limit(_CHECK_SECONDS if is_down else max(3 * self.arguments["timeout"], _SLOW_SECONDS))
             return
         _record_failure(caller)
-        if not caller.has_started or not is_no_answer(error):
+        if not caller.has_started or not is_no_answer:
             raise error
         raise caller.no_answer(True, None) from None  # which reports the time of all attempts
 
     def _limit(self, seconds: float) -> None:
-        now = self._caller.clock()
-        seconds = self.arguments["timeout"] = max(0.001, min(seconds, self._deadline - now))
-        self._attempt_ends_at = now + 0.9 * seconds  # an attempt may round its timeout down
+        self.arguments["timeout"] = max(0.001, min(seconds, self._deadline - self._caller.clock()))
+        self._is_limited = True
 
     def _check_outage(self) -> None:
         """Raise Unavailable if the group is known to be unavailable, unless the caller is of a kind that waits."""

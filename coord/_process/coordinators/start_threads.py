@@ -13,7 +13,16 @@ from coord._logs.logs import Log
 from coord._platform.clock import clock
 from coord._platform.threads import Bell, start_thread, wait_for
 from coord._process import uwsgi
-from coord.errors import ConfigurationError, CoordError, ErrorKind, PermanentError, RetryableError, Unavailable, kind_of
+from coord.errors import (
+    ConfigurationError,
+    CoordError,
+    ErrorKind,
+    PermanentError,
+    RetryableError,
+    Unavailable,
+    kind_of,
+    not_ready,
+)
 
 _log = Log("coord.host")
 
@@ -90,7 +99,7 @@ class StartThreads:
                 failure = error
                 _poll(self._stop_ended, lambda: not lifecycle.start_pending, min(_RETRY_MIN, deadline - clock()))
         if lifecycle.start_pending and failure is not None:
-            raise Unavailable(
+            raise not_ready(
                 f"The call had no effect, because {lifecycle.name!r} could not start within {seconds:g} s. "
                 f"The last failed attempt reported: {failure}",
                 leader=failure.leader,

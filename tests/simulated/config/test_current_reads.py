@@ -6,6 +6,7 @@ from contextlib import ExitStack
 import pytest
 
 from coord import Options, Unavailable
+from coord._features.config import reads
 from coord.testing import Group
 
 pytestmark = pytest.mark.quick
@@ -82,6 +83,31 @@ def test_a_read_waits_through_a_change_of_the_leader(group):
     leader, follower = group.leader(), group.followers()[0]
     group.partition([leader])
     assert follower.config["k"] == 1
+
+
+def test_an_error_that_is_not_a_timeout_ends_the_read_however_late_it_comes(group):
+    node, attempts = group.leader(), []
+
+    def look(reader):
+        attempts.append(reader)
+        group.run(Options().election_timeout[1])
+        raise Unavailable("the keys change too fast")
+
+    with pytest.raises(Unavailable, match="too fast"):
+        reads.read(node._caller, look, "")
+    assert len(attempts) == 1
+
+
+def test_a_timeout_is_retried_however_early_it_comes(group):
+    node = group.leader()
+    errors = [node._caller.still_starting(), node._caller.no_answer(True, 1)]
+
+    def look(reader):
+        if errors:
+            raise errors.pop()
+        return reader.get("k")
+
+    assert reads.read(node._caller, look, "k")
 
 
 def begin_outage(group, node):

@@ -46,9 +46,7 @@ def advance(callers: Iterable[Caller], phase: StopPhase, timeout: float | None =
         for stop in stops:
             stop.signal_work()
         for stop in stops:
-            stop.await_work()
-        for stop in stops:
-            stop.await_calls()
+            stop.await_work_and_calls()
     finally:
         if phase is StopPhase.DRAINING:
             for stop in stops:
@@ -172,8 +170,6 @@ class _Stop:
             waited_in_exit = clock() - exit_started_at.get(os.getpid(), math.inf)
             timeout = stop_limits.grace(max(now - self._started_at, waited_in_exit))
         self._deadline = now + timeout
-        # The application's teardown and the open blocks need the other half.
-        self._calls_deadline = now + timeout / 2
 
     def signal_work(self) -> None:
         """Enter the phase, which rejects new runs, and set `stopping` for leader hooks and shard functions."""
@@ -217,15 +213,21 @@ class _Stop:
                 loop.wait_for(jobs.condition, lambda: not jobs.threads, max(0.0, deadline - loop.clock()))
             return has_ended and not jobs.threads
 
-    def await_calls(self) -> None:
-        """Wait for `leader_only` calls while they can still acquire locks. Those that remain count as blocks."""
+    def await_work_and_calls(self) -> None:
+        """Also wait for `leader_only` calls while they can still acquire locks. Those that remain count as blocks.
+
+        The time for a call starts with this wait, so it overlaps the work of the coordinators that follow.
+        """
+        halfway = (self.loop.clock() + self._deadline) / 2  # the application's teardown and the blocks need the rest
+        self.await_work()
         if StopPhase.CLOSING not in self._progress.timed_out:
-            closing.await_calls(self.caller, self._calls_deadline)
+            closing.await_calls(self.caller, halfway)
 
     def await_blocks(self) -> None:
-        is_repeated = StopPhase.CLOSING in self._progress.timed_out
-        if running := closing.await_blocks(self.caller, self.loop.clock() if is_repeated else self._deadline):
+        timed_out = self._progress.timed_out
+        deadline = self.loop.clock() if StopPhase.CLOSING in timed_out else self._deadline
+        if running := closing.await_blocks(self.caller, deadline):
             self.has_ended = False
-            self._progress.timed_out.add(StopPhase.CLOSING)
-            if not is_repeated:
+            if StopPhase.CLOSING not in timed_out:  # another stop may have given up during the wait
+                timed_out.add(StopPhase.CLOSING)
                 reports.warn_about_blocks(self.caller, running)

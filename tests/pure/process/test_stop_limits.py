@@ -137,6 +137,22 @@ def test_the_coordinators_of_an_exit_share_both_deadlines(clock):
     assert exit_process(*stuck, Backend(clock)) == [(29, False)] * 3 + [(29, True)]
 
 
+@pytest.mark.parametrize(("earlier_work", "wait"), [(0, (0, 5)), (12, (12, 16))])
+def test_the_wait_for_calls_overlaps_the_work_of_the_next_coordinator(clock, monkeypatch, earlier_work, wait):
+    backends = [Backend(clock, work=earlier_work), calling := Backend(clock), Backend(clock, work=17)]
+    waits = []
+
+    def await_calls(caller, deadline):
+        if caller is calling._caller:
+            started = clock()
+            clock.wait(started + 5, deadline)  # the time for a `leader_only` call starts with the first wait for it
+            waits.append((started, clock()))
+
+    monkeypatch.setattr(closing, "await_calls", await_calls)
+    procedure.advance([backend._caller for backend in backends], StopPhase.CLOSING)
+    assert (waits, clock()) == ([wait], 17)
+
+
 def test_an_elastic_group_and_another_group_share_the_time_for_closing(clock):
     assert exit_process(Backend(clock, is_elastic=True), Backend(clock, work=20)) == [(25, True), (22.5, True)]
 
@@ -145,6 +161,22 @@ def test_a_coordinator_that_starts_during_an_exit_is_stopped_too(clock):
     first, late = Backend(clock, work=3), Backend(clock)
     procedure.stop_for_exit(lambda: [first, late] if clock() else [first])
     assert late.closed == (8, True)
+
+
+def test_overlapping_stops_warn_only_once_about_a_block(clock, monkeypatch):
+    backend, warnings = Backend(clock), []
+    handlers = [lambda: backend.stop(0)]
+
+    def await_blocks(caller, deadline):
+        if handlers:
+            handlers.pop()()  # like a signal handler, or another thread
+        return {"l"}
+
+    monkeypatch.setattr(closing, "await_blocks", await_blocks)
+    monkeypatch.setattr(reports, "warn_about_blocks", lambda caller, running: warnings.append(running))
+    backend.stop()
+    assert warnings == [{"l"}]
+    assert backend.closed == (5, False)
 
 
 def test_the_fixed_limits():

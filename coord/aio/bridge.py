@@ -29,7 +29,7 @@ from coord._platform.event_loops import TaskWaiter, outcome_of
 from coord._platform.forks import WeakOrderedSet
 from coord._platform.threads import Cancellation, ReentrantEvent
 from coord.aio.callbacks import Callbacks, block_on, hook_thread
-from coord.errors import Unavailable
+from coord.errors import not_ready
 
 T = TypeVar("T")
 
@@ -149,7 +149,7 @@ class Bridge:
         try:
             await asyncio.wait([outcome], timeout=max(seconds, RESPONSE_SECONDS))
             if work.cancel():
-                raise Unavailable(
+                raise not_ready(
                     f"The call could not start within {seconds:g} s and had no effect. All {THREADS} threads of the "
                     "coordinator are busy with earlier calls. Retry later, or make fewer concurrent calls."
                 )

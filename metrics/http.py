@@ -15,7 +15,6 @@ the node start a small built-in server with `coord.Node(..., metrics=9464)`.
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import errno
 import logging
@@ -32,6 +31,7 @@ from wsgiref.simple_server import WSGIRequestHandler, WSGIServer
 from prometheus_client import CollectorRegistry, make_wsgi_app
 
 from coord._platform import sigpipe
+from coord._platform.event_loops import to_thread
 from coord._platform.sockets import bind_exclusively
 from coord._reporting.redaction import redacted_reason
 from coord.metrics.collector import GLOBAL
@@ -94,12 +94,12 @@ def wsgi(coordinator: Coordinator | AsyncCoordinator, registry: CollectorRegistr
 def asgi(coordinator: Coordinator | AsyncCoordinator, registry: CollectorRegistry = GLOBAL) -> AsgiApp:
     """Return an ASGI app that serves the metrics, the health checks and the dashboard.
 
-    Requests run in the event loop's executor, so they never block the loop.
+    Requests run on threads of their own, so they neither block the event loop nor wait for its default executor.
     """
     served = _responder(_health_of(coordinator), registry)
 
     async def app(scope: Any, receive: Any, send: Any) -> None:
-        await send_asgi(await asyncio.to_thread(served, environment_of(scope)), scope, send)
+        await send_asgi(await to_thread(served, environment_of(scope)), scope, send)
 
     return app
 

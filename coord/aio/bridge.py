@@ -5,11 +5,9 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import math
-import os
 import threading
-import weakref
 from collections.abc import Callable
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from datetime import timedelta
 from functools import partial
 from typing import Any, Protocol, TypeVar
@@ -27,23 +25,21 @@ from coord._features.usage.callbacks import check_callable
 from coord._platform.clock import clock
 from coord._platform.event_loops import TaskWaiter, outcome_of
 from coord._platform.forks import WeakOrderedSet
+from coord._platform.thread_pool import ThreadPool
 from coord._platform.threads import Cancellation, ReentrantEvent
 from coord.aio.callbacks import Callbacks, block_on, hook_thread
-from coord.errors import not_ready
+from coord.errors import Unavailable
 
 T = TypeVar("T")
 
-#: Threads in each pool. Further calls queue.
-THREADS = 32
-#: The pools. An update waits for the application's function, which may make other calls. With a single pool, they could
-#: deadlock.
-_CALLS = "calls"
-_UPDATES = "updates"
-#: A call that has queued for longer than this many seconds has the delay deducted from its timeout.
-_QUEUED_SECONDS = 0.05
+#: The most idle threads that a coordinator keeps.
+IDLE_THREADS = 32
+#: Seconds between attempts to get a thread while the process is at its thread limit.
+_NO_THREAD_SECONDS = 0.05
 
 #: The callbacks of each async handle that wraps a coordinator.
 _CALLBACKS: CallerVar[WeakOrderedSet[Callbacks]] = CallerVar(WeakOrderedSet, per_lifetime=False)
+_POOL = CallerVar(partial(ThreadPool, "coord-aio", IDLE_THREADS), per_lifetime=False)
 
 
 def bind_handles(caller: Caller) -> None:
@@ -61,11 +57,7 @@ class Bridge:
         self.callbacks = Callbacks(ASYNC_CALLBACKS.get(self.caller))
         _CALLBACKS.get(self.caller).add(self.callbacks)
         self.callbacks.bind()
-        self._pools: dict[tuple[int, str], ThreadPoolExecutor] = {}
-        #: The calls that retry the start on threads of their own. Further calls use a pool, which limits the threads.
-        self._starting: set[object] = set()
-        #: The loop whose end releases the threads.
-        self._loop: Loop | None = None
+        self._pool = _POOL.get(self.caller)
 
     async def await_start(self, timeout: float | timedelta | None) -> float | None:
         """The async version of `Caller.await_start`."""
@@ -86,77 +78,58 @@ class Bridge:
         await self.await_start(None)
         return self.caller.running_loop()
 
-    def submit(self, function: Callable[[], T], pool: str = _CALLS) -> Future[T]:
+    def submit(self, function: Callable[[], T]) -> Future[T]:
+        """Start `function` on a thread of the pool. Raises Unavailable if the process is at its thread limit."""
         self.callbacks.bind()
-        # A forked child inherits the parent's pools, but not their threads.
-        key = os.getpid(), pool
-        executor = self._pools.get(key) or self._pools.setdefault(key, ThreadPoolExecutor(THREADS, "coord-aio"))
-        work = executor.submit(for_caller(function))
-        work.add_done_callback(self._end_threads_with_run)
+        work = self._pool.submit(for_caller(function))
+        work.add_done_callback(self._end_idle_threads)
         return work
 
-    def _end_threads_with_run(self, work: Future[Any]) -> None:
-        """Release the threads when the coordinator stops, even if it is stopped through `sync` or by an error."""
-        loop = self.caller.loop
-        if loop is not None and loop is not self._loop:
-            self._loop = loop
-            loop.at_end.append(partial(_release_threads, weakref.ref(self)))
-        if not self.caller.lifecycle.start_pending and (loop is None or not loop.running):
-            self.release_threads()
-
-    def release_threads(self) -> None:
-        """Drop the references to the pools, so that their threads exit once their queues are empty."""
-        self._pools = {}
+    def _end_idle_threads(self, work: Future[Any]) -> None:
+        """Make the background loop end the idle threads after a while, and when the coordinator stops."""
+        loop, pool = self.caller.loop, self._pool
+        if loop is not None and pool.clear not in loop.at_end:
+            loop.at_end.append(pool.clear)
+            loop.periodic_tasks.append(pool.trim)
+        if loop is None or not loop.running:
+            pool.clear()
 
     async def call(self, function: Callable[..., T], /, *arguments: Any, **keywords: Any) -> T:
         """Run a short blocking call. If the task is cancelled, a call that has already started continues."""
-        work = self.submit(partial(function, *arguments, **keywords))
+        return await self._on_thread(lambda timeout: function(*arguments, **keywords), None, math.inf)
+
+    async def query(self, function: Callable[..., T], /, *arguments: Any) -> T:
+        """Like `request`, for a function that has no `timeout` parameter."""
+        return await self.request(lambda timeout: function(*arguments), None)
+
+    async def request(self, function: Callable[..., T], timeout: float | timedelta | None) -> T:
+        """Run `function(timeout=timeout)` on a thread. A wait at the thread limit counts towards the timeout."""
+        if timeout in (None, math.inf) and self.caller.serving.calls_outlast_outage():
+            return await self.wait(partial(function, timeout=timeout))  # a pool thread could not be cancelled
+        seconds = self.caller.default_timeout if timeout is None else in_seconds(timeout)
+        if not isinstance(seconds, int | float) or isinstance(seconds, bool) or not 0 <= seconds < math.inf:
+            return await self.call(function, timeout=timeout)
+        if self.caller.lifecycle.retries_start_within(seconds):
+            # A pool thread cannot be cancelled, and would block the process's exit until the timeout.
+            return await self.wait(partial(function, timeout=timeout))
+        return await self._on_thread(function, timeout, seconds)
+
+    async def _on_thread(self, function: Callable[..., T], timeout: float | timedelta | None, seconds: float) -> T:
+        """Run `function(timeout=timeout)` on the pool. If no thread can be started, keep trying for `seconds`."""
+        deadline = clock() + seconds
+        while True:
+            try:
+                work = self.submit(partial(function, timeout=timeout))
+                break
+            except Unavailable:
+                if clock() >= deadline:
+                    raise
+            await asyncio.sleep(min(_NO_THREAD_SECONDS, deadline - clock()))
+            timeout = max(0.0, deadline - clock())
         try:
             return await outcome_of(work)
         finally:
             work.cancel()
-
-    async def query(self, function: Callable[..., T], /, *arguments: Any) -> T:
-        """Run a blocking request that has no `timeout` parameter on a pool thread.
-
-        Raises Unavailable if no thread becomes free within `default_timeout`, so that the queue cannot grow without
-        limit while the group is unreachable.
-        """
-        return await self.request(lambda timeout: function(*arguments), None)
-
-    async def request(self, function: Callable[..., T], timeout: float | timedelta | None, pool: str = _CALLS) -> T:
-        """Run `function(timeout=timeout)` on a pool thread. Waiting for a free thread counts towards the timeout."""
-        if timeout in (None, math.inf) and self.caller.serving.calls_outlast_outage():
-            return await self.wait(partial(function, timeout=timeout))  # a pool thread could not be cancelled
-        seconds, started_at = self.caller.default_timeout if timeout is None else in_seconds(timeout), clock()
-        if not isinstance(seconds, int | float) or isinstance(seconds, bool) or not 0 <= seconds < float("inf"):
-            return await self.call(function, timeout=timeout)
-        if self.caller.lifecycle.retries_start_within(seconds) and len(self._starting) < THREADS:
-            # A pool thread cannot be cancelled, and would block the process's exit until the timeout.
-            call = partial(function, timeout=timeout)
-            try:
-                self._starting.add(call)
-                return await self.wait(call)
-            finally:
-                self._starting.discard(call)
-
-        def run() -> T:
-            queued = clock() - started_at
-            return function(timeout=timeout if queued < _QUEUED_SECONDS else max(0.0, seconds - queued))
-
-        work = self.submit(run, pool)
-        outcome = outcome_of(work)
-        try:
-            await asyncio.wait([outcome], timeout=max(seconds, RESPONSE_SECONDS))
-            if work.cancel():
-                raise not_ready(
-                    f"The call could not start within {seconds:g} s and had no effect. All {THREADS} threads of the "
-                    "coordinator are busy with earlier calls. Retry later, or make fewer concurrent calls."
-                )
-            return await outcome
-        finally:
-            work.cancel()
-            outcome.cancel()
 
     async def update(self, update: Callable[..., T], fn: Callable[[Any], Any], timeout: float | timedelta | None) -> T:
         """Run `update(fn, timeout=timeout)` on a pool thread. If `fn` is async, it runs on the current event loop."""
@@ -168,7 +141,7 @@ class Bridge:
             return context.run(lambda: block_on(fn(value), loop, "update", abandoned))
 
         try:
-            return await self.request(partial(update, apply), timeout, _UPDATES)
+            return await self.request(partial(update, apply), timeout)
         finally:
             abandoned.set()
 
@@ -203,7 +176,7 @@ class Bridge:
     async def run(self, steps: Steps, timeout: float | None) -> None:
         """Run a step generator (see `coord._features.calls.steps`) in this task. It must use `TaskWaiter` objects.
 
-        Raises Unavailable if a blocking step gets no thread within the call's `timeout`. -1 waits forever.
+        Raises Unavailable if no thread can be started for a blocking step within the call's `timeout`. -1 is forever.
         """
         self.callbacks.bind()
         started_at = clock()
@@ -220,11 +193,6 @@ class Bridge:
             return
         finally:
             steps.close()
-
-
-def _release_threads(find: Callable[[], Bridge | None]) -> None:
-    if (bridge := find()) is not None:
-        bridge.release_threads()
 
 
 def spawn(function: Callable[[], T], execute: Callable[[Callable[[], None]], None] | None = None) -> Future[T]:

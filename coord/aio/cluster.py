@@ -70,10 +70,7 @@ class Cluster:
 
 
 class Health:
-    """Health checks for probes. Each returns within about a second: "" on success, or the reason for the failure.
-
-    The checks do not use the coordinator's thread pool, because other calls may fill it while the group is down.
-    """
+    """Health checks for probes. Each returns within about a second: "" on success, or the reason for the failure."""
 
     def __init__(self, sync: health.Health) -> None:
         """Wrap the synchronous health checks. Applications should call `Coordinator.health` instead."""

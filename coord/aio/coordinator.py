@@ -80,11 +80,13 @@ class Coordinator:
     - It is rejected with TypeError by `hold.on_lost`, as `work` of `transactions.register`, and as a function that
       computes a name.
 
-    Waiting for a write, a lock, a release or a watch event occupies no thread. Neither does a read that the worker
-    answers from memory, or a `leader_only` call once the group has answered the process's campaign. Other short calls
-    use the coordinator's own pool of 32 threads. Their `timeout`, or `default_timeout`, includes the wait for a free
-    thread. `lead`, `wait`, `wait_ready`, barriers, parties, election observers and each owned shard get a dedicated
-    thread, so they cannot exhaust the pool.
+    Waiting for a write, a lock, a release or a watch event occupies no thread. Neither does a read of the config map,
+    a counter or a party, or a `leader_only` call once the group has answered the process's campaign. A read does use a
+    thread on etcd, while the coordinator starts, and for a large listing.
+
+    Every other call starts immediately on a thread, however many calls are in flight, so limit your own concurrency if
+    threads are scarce. The event loop's default executor is never used. The coordinator keeps up to 32 idle threads,
+    each for about five seconds.
     """
 
     def __init__(self, sync: coordinators.Coordinator | Coordinator, *, timeout: float | timedelta = 30.0) -> None:
@@ -138,7 +140,7 @@ class Coordinator:
         return self._session
 
     async def call(self, function: Callable[..., T], *arguments: Any, **keywords: Any) -> T:
-        """Run a short blocking call, such as `hold.renew`, on the coordinator's thread pool, and return its result.
+        """Run a short blocking call, such as `hold.renew`, on one of the coordinator's threads, and return its result.
 
         Use it for `hold.renew`, `hold.downgrade`, `leadership.update_value` and `RegisterUnknown.resolve`. Instead of
         the blocking `release` of a hold or a leadership, await `Lock.release` or `Election.resign`. The attributes of a
@@ -190,8 +192,6 @@ class Coordinator:
             if sys.version_info >= (3, 11) and Cancellations.of(this_task()).direct > before.direct:
                 error.add_note(_OWN_CANCELLATION)
             raise
-        finally:
-            self._bridge.release_threads()
 
     async def __aenter__(self) -> Coordinator:
         self._bridge.callbacks.bind()

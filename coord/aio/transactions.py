@@ -40,7 +40,7 @@ class _OnThread(ConfigChanges, Generic[Sync]):
         super().__init__(sync)
         self.sync: Sync = sync
         self._bridge = bridge
-        # Do not use the coordinator's pool, whose threads may all be waiting for a row that only this commit releases.
+        # The steps run in order, and on one thread, as database connections may require.
         self._thread = ThreadPoolExecutor(1, "coord-transaction")
 
     @property

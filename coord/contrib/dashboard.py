@@ -7,12 +7,12 @@ and Django have their own ways to mount it.
 
 from __future__ import annotations
 
-import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Iterable
 from io import BytesIO
 from typing import Any
 
+from coord._platform.event_loops import to_thread
 from coord.contrib._mount import BODY_BYTES_MAX, REFUSED, Mount, check_authorize, user_in
 from coord.contrib._plugin import Handle
 from coord.metrics.pages import AsgiApp, WsgiApp, environment_of, send_asgi, send_wsgi
@@ -54,8 +54,8 @@ def asgi(
 ) -> AsgiApp:
     """Return the dashboard as an ASGI application: `app.mount("/coord", asgi(here, authorize=...))`.
 
-    authorize: as for `wsgi`, but it is called with the ASGI scope and may be async. A regular function runs in the
-        event loop's executor, like the requests themselves.
+    authorize: as for `wsgi`, but it is called with the ASGI scope and may be async. A regular function runs on a
+        separate thread, like the requests themselves.
     settings: as for `wsgi`.
 
     Raises TypeError if `here` is not a coordinator, or if `authorize` is not a function.
@@ -68,13 +68,13 @@ def asgi(
             await send({"type": "websocket.close"})
             return
         environ = environment_of(scope)
-        result = await asyncio.to_thread(authorize, scope)
+        result = await to_thread(authorize, scope)
         response = REFUSED
         if user := user_in(await result if inspect.isawaitable(result) else result):
             limit = BODY_BYTES_MAX.get(environ["PATH_INFO"], 0)
             body = await _body(receive, limit) if scope["method"] == "POST" else b""
             environ["CONTENT_LENGTH"] = str(len(body))
-            response = await asyncio.to_thread(mount.respond, environ, BytesIO(body).read, user)
+            response = await to_thread(mount.respond, environ, BytesIO(body).read, user)
         await send_asgi(response, scope, send)
 
     return app

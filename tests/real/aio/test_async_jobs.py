@@ -20,7 +20,7 @@ from coord._features.jobs.store import CoordinatorStore
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 
-#: More than the threads of any pool of the coordinator.
+#: More than the threads that a coordinator keeps.
 MANY = 70
 
 

@@ -302,8 +302,7 @@ def test_regular_callback_runs_on_a_thread():
     run(main())
 
 
-def test_concurrent_update_functions_can_make_calls_in_the_callers_context(monkeypatch):
-    monkeypatch.setattr("coord.aio.bridge.THREADS", 2)
+def test_concurrent_update_functions_can_make_calls_in_the_callers_context():
     number = contextvars.ContextVar("number")
 
     async def main():

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import threading
 from dataclasses import replace
 
 import pytest
 
 import coord
 import coord.aio
-from coord.aio import bridge
 from real.aio.support import one, run
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT
@@ -68,30 +66,8 @@ def test_end_of_an_unread_watch_is_reported():
     run(main())
 
 
-def test_a_write_keeps_its_timeout_while_all_threads_are_busy(monkeypatch):
-    monkeypatch.setattr(bridge, "THREADS", 1)
-
-    async def main():
-        async with coord.aio.Node(options=replace(STEADY, max_pending=1), registry=None) as here:
-            resume = threading.Event()
-            here.sync._caller.loop.post(lambda: resume.wait(MAX_WAIT))
-            first = here.sync.config.put_async("first", 1, timeout=2 * MAX_WAIT)
-            busy = asyncio.ensure_future(here.call(resume.wait, MAX_WAIT))
-            await asyncio.sleep(0)
-            try:
-                with pytest.raises(coord.Unavailable, match="could not start"):
-                    await here.config.put("second", 2, timeout=0.01)
-            finally:
-                resume.set()
-            await asyncio.gather(busy, asyncio.wrap_future(first))
-
-    run(main())
-
-
 @pytest.mark.parametrize("timeout", [True, False, -1, float("nan"), "1"])
-def test_a_call_that_has_queued_rejects_an_invalid_timeout(timeout, monkeypatch):
-    monkeypatch.setattr(bridge, "_QUEUED_SECONDS", 0.0)
-
+def test_a_read_from_memory_rejects_an_invalid_timeout(timeout):
     async def main():
         async with one() as here:
             with pytest.raises(ValueError, match="timeout"):

@@ -1,4 +1,4 @@
-"""Long waits use no thread of the pool, and end when their task is cancelled."""
+"""Long waits use threads of their own, and end when their task is cancelled."""
 
 from __future__ import annotations
 
@@ -45,9 +45,7 @@ def waiting_threads() -> int:
 
 
 @pytest.mark.parametrize("name", WAITS)
-def test_wait_leaves_the_pool_free_and_its_thread_ends_when_cancelled(name, monkeypatch):
-    monkeypatch.setattr("coord.aio.bridge.THREADS", 1)
-
+def test_the_thread_of_a_wait_ends_when_it_is_cancelled(name):
     async def main():
         async with one() as here:
             await here.barrier("b").create()
@@ -105,57 +103,6 @@ def test_cancelled_reader_of_an_observation_misses_nothing():
                 await asyncio.wait_for(anext(leaders), 0.01)
             here.election("e").volunteer()
             assert (await anext(leaders)).name == here.name
-
-    run(main())
-
-
-def test_call_that_finds_no_free_thread_keeps_its_timeout(monkeypatch):
-    monkeypatch.setattr("coord.aio.bridge.THREADS", 1)
-    monkeypatch.setattr("coord.aio.bridge.RESPONSE_SECONDS", 0)
-
-    async def main():
-        async with one() as here:
-            release = threading.Event()
-            busy = asyncio.create_task(here.call(release.wait, MAX_WAIT))
-            await asyncio.sleep(0)
-            with pytest.raises(coord.Unavailable, match="threads of the coordinator are busy"):
-                await here.counter("c").add(timeout=0.01)
-            async with here.lock("l"):  # its release needs no thread of that pool
-                assert await here.health().alive() == ""
-            release.set()
-            assert await busy
-            assert await here.counter("c").get() == 0
-
-    run(main())
-
-
-QUERIES = {
-    "status": lambda here: here.status(),
-    "leader": lambda here: here.election("e").leader(),
-    "describe": lambda here: here.lock("l").describe(),
-    "setdefault": lambda here: here.config.setdefault("k"),
-    "counter": lambda here: here.counter("c").value(),
-    "once": lambda here: here.once("job", key="k")(asyncio.sleep)(0),
-    "leader_only": lambda here: here.leader_only("e")(asyncio.sleep)(0),
-}
-
-
-@pytest.mark.parametrize("name", QUERIES)
-def test_call_without_a_timeout_waits_for_a_thread_for_the_default_timeout(name, monkeypatch):
-    monkeypatch.setattr("coord.aio.bridge.THREADS", 1)
-    monkeypatch.setattr("coord.aio.bridge.RESPONSE_SECONDS", 0)
-
-    async def main():
-        async with one() as here:
-            release, default = threading.Event(), here.default_timeout
-            busy = asyncio.create_task(here.call(release.wait, MAX_WAIT))
-            await asyncio.sleep(0)
-            here.default_timeout = 0.01
-            with pytest.raises(coord.Unavailable, match="threads of the coordinator are busy"):
-                await QUERIES[name](here)
-            here.default_timeout = default
-            release.set()
-            assert await busy
 
     run(main())
 

@@ -301,7 +301,6 @@ def own_member():
 def raise_limits():
     """Raise the fixed limits that a hundred calls at once could reach on a busy machine."""
     for module, name, value in (
-        (coord.aio.bridge, "THREADS", 1000),
         (decorators, "_FIRST_SECONDS", LONG),
         (coord._backends.host, "_CLIENTS_SECONDS", LONG),
         (triggers, "_ANNOUNCE_SECONDS", LONG),

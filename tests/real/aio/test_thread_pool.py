@@ -1,0 +1,168 @@
+"""No async call waits for a thread behind other calls, and idle threads end."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager
+
+import pytest
+
+import coord
+import coord.aio
+import coord.contrib.dashboard
+import coord.metrics.http
+from coord._platform import thread_pool
+from coord._platform.event_loops import to_thread
+from coord.aio.bridge import IDLE_THREADS
+from real.aio.support import one, run
+from support.waiting import MAX_WAIT, until
+
+MANY = 2 * IDLE_THREADS + 6
+
+
+def pool_threads():
+    return [thread for thread in threading.enumerate() if thread.name.startswith("coord-aio_")]
+
+
+async def watch(here, number, block):
+    await here.config.put(f"watched/{number}/", 0)
+    async with here.config.watch(f"watched/{number}/", callback=lambda event: block()):
+        await here.barrier("open").wait()
+
+
+def in_task(block):
+    async def function(*arguments):
+        await to_thread(block)
+
+    return function
+
+
+#: Each of these calls `block` on a thread.
+BLOCKING = {
+    "call": lambda here, number, block: here.call(block),
+    "update": lambda here, number, block: here.config.update(f"k{number}", lambda old: block(), timeout=MAX_WAIT),
+    "async update": lambda here, number, block: here.config.update(f"k{number}", in_task(block), timeout=MAX_WAIT),
+    "job key": lambda here, number, block: here.once(f"job{number}", key=lambda: str(block()))(asyncio.sleep)(0),
+    "watch callback": watch,
+}
+CALLS = {
+    "call": lambda here: here.call(int),
+    "status": lambda here: here.status(),
+    "leader": lambda here: here.election("e").leader(),
+    "describe": lambda here: here.lock("l").describe(),
+    "setdefault": lambda here: here.config.setdefault("k"),
+    "update": lambda here: here.config.update("other", str),
+    "register": lambda here: here.register("r").increment(),
+    "once": lambda here: here.once("job", key="k")(asyncio.sleep)(0),
+    "leader_only": lambda here: here.leader_only("e")(asyncio.sleep)(0),
+}
+
+
+@asynccontextmanager
+async def blocked(start):
+    """Keep `MANY` calls of `start(number, block)` inside `block`, and fill the event loop's default executor."""
+    loop, entered, release = asyncio.get_running_loop(), asyncio.Semaphore(0), threading.Event()
+
+    def block():
+        loop.call_soon_threadsafe(entered.release)
+        release.wait(3 * MAX_WAIT)
+
+    loop.set_default_executor(ThreadPoolExecutor(1))
+    tasks = [loop.run_in_executor(None, block), *(asyncio.ensure_future(start(each, block)) for each in range(MANY))]
+    try:
+        for _ in tasks:
+            await entered.acquire()
+        yield
+    finally:
+        release.set()
+    await asyncio.gather(*tasks)
+
+
+@pytest.mark.parametrize("name", BLOCKING)
+def test_calls_start_while_many_others_are_blocked(name):
+    async def main():
+        async with one() as here:
+            await here.barrier("open").create()
+            async with blocked(lambda number, block: BLOCKING[name](here, number, block)):
+                for call in CALLS.values():
+                    await call(here)
+                await here.barrier("open").remove()
+
+    run(main())
+
+
+def test_a_call_gets_its_own_timeout_while_many_others_wait_for_the_group():
+    async def main():
+        async with one() as here:
+            resume = threading.Event()
+            here.sync._caller.loop.post(lambda: resume.wait(3 * MAX_WAIT))
+            try:
+                waiting = [asyncio.create_task(here.barrier(f"b{each}").create(3 * MAX_WAIT)) for each in range(MANY)]
+                await asyncio.sleep(0)
+                assert await here.call(int) == 0
+                with pytest.raises(coord.CoordError, match=r"no answer within 0\.01 s"):
+                    await here.barrier("late").create(0.01)
+            finally:
+                resume.set()
+            assert all(await asyncio.gather(*waiting))
+
+    run(main())
+
+
+@pytest.mark.parametrize("app", ["metrics", "dashboard"])
+def test_an_asgi_app_does_not_wait_for_the_default_executor(app):
+    async def main():
+        async with one() as here, blocked(lambda number, block: here.call(block)):
+            scope = {"type": "http", "method": "GET", "path": "/", "query_string": b"", "headers": []}
+            sent = asyncio.Queue()
+            if app == "metrics":
+                await coord.metrics.http.asgi(here)(scope, None, sent.put)
+            else:
+                await coord.contrib.dashboard.asgi(here, authorize=lambda scope: "ada")(scope, None, sent.put)
+            assert sent.get_nowait()["status"] < 400
+
+    run(main())
+
+
+def test_idle_threads_are_reused_and_end(monkeypatch):
+    monkeypatch.setattr(thread_pool, "IDLE_SECONDS", 3 * MAX_WAIT)
+
+    async def main():
+        async with one() as here:
+            async with blocked(lambda number, block: here.call(block)):
+                assert len(pool_threads()) >= MANY
+            until(lambda: len(pool_threads()) == IDLE_THREADS)
+            idle = pool_threads()
+            assert await here.call(threading.current_thread) in idle
+            monkeypatch.setattr(thread_pool, "IDLE_SECONDS", 0)
+            until(lambda: not pool_threads())
+
+    run(main())
+
+
+def test_a_call_waits_for_its_timeout_at_the_thread_limit(monkeypatch):
+    refused = asyncio.Event()
+
+    def refuse(thread):
+        refused.set()
+        raise RuntimeError("can't start new thread")
+
+    async def main():
+        async with one() as here:
+            await here.config.put("warm-up", 0)
+            here._bridge._pool.clear()
+            with monkeypatch.context() as patch:
+                start = threading.Thread.start
+                patch.setattr(
+                    threading.Thread, "start", lambda each: (refuse if "coord-aio" in each.name else start)(each)
+                )
+                with pytest.raises(coord.Unavailable, match=r"had no effect.* thread limit"):
+                    await here.barrier("b").create(0.01)
+                refused.clear()
+                patient = asyncio.create_task(here.barrier("b").create(MAX_WAIT))
+                await refused.wait()
+            assert await patient
+
+    run(main())

@@ -101,6 +101,8 @@ def on_heartbeat(core: RaftState, sender: str, message: Heartbeat) -> None:
 def on_read_response(core: RaftState, sender: str, message: ReadResponse) -> None:
     if message.term != core.term or core.leader != sender:
         return
+    # The index has committed. The leader would otherwise report that only after this member's own sync.
+    follow_commit(core, message.index, core.verified)
     ids = core.forwarded.answered(message.number)
     if ids:
         core.command(ReadOk(ids, message.index) if message.index else ReadFailed(ids))

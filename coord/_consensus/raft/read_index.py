@@ -99,6 +99,9 @@ class ForwardedReads:
     """A follower's pending read requests to its leader. The requests are numbered, so that one response also covers all
     earlier requests.
 
+    A read never joins a request that was already sent, because the leader may take the request as proof that this
+    member was in its term after the read began.
+
     Numbering starts at a random value, because a response to a request from before a restart may still be in flight and
     must not be matched to a newer request (the follower's equivalent of pitfall 31).
     """

@@ -29,6 +29,7 @@ from coord._consensus.raft.messages import (
     Message,
     Persist,
     ReadFailed,
+    ReadRequest,
     RoleChange,
     Send,
     SendSnapshot,
@@ -340,9 +341,10 @@ class RaftState:
         """Return whether this member may send the message.
 
         A member with damaged storage may have lost its record of a newer term. It therefore must not respond to appends
-        or heartbeats. A response could let an outdated leader commit entries, confirm reads or remain the leader.
+        or heartbeats, or request a read index. Those messages could let an outdated leader commit entries, confirm
+        reads or remain the leader.
         """
-        return not self.damage or not isinstance(message, AppendResponse | HeartbeatResponse)
+        return not self.damage or not isinstance(message, AppendResponse | HeartbeatResponse | ReadRequest)
 
     def command(self, command: Command) -> None:
         self._out.append(command)

@@ -294,6 +294,11 @@ MUTANTS = [
         replace(FOLLOWER_AHEAD, rounds=2, reads=1),
     ),
     Mutant(
+        "the reply to a request misses what a follower has committed",
+        ((leader, "_needs_no_round", "core.commit_bound == core.commit", "True"),),
+        replace(FOLLOWER_AHEAD, rounds=2, reads=1),
+    ),
+    Mutant(
         "a learner counts towards the commit quorum",
         ((leader, "advance_commit", "core.quorums", "(tuple(core.membership.members),)"),),
         replace(CHANGING, changes=("demote c",)),

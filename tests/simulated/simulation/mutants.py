@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from simulated.simulation.mutants_consensus import CONSENSUS
 from simulated.simulation.mutants_follower_commit import FOLLOWER_COMMIT
+from simulated.simulation.mutants_follower_reads import FOLLOWER_READS
 from simulated.simulation.mutants_locks import LOCKS
 from simulated.simulation.mutants_members import MEMBERS
 from simulated.simulation.mutants_protocol import PROTOCOL
@@ -21,5 +22,6 @@ from simulated.simulation.mutants_storage import STORAGE
 from simulated.simulation.mutation import Mutant, applied
 
 MUTANTS: list[Mutant] = [*CONSENSUS, *FOLLOWER_COMMIT, *STORAGE, *SERVICE, *LOCKS, *MEMBERS, *SILENCE, *PROTOCOL]
+MUTANTS += FOLLOWER_READS
 
 __all__ = ["MUTANTS", "Mutant", "applied"]

@@ -78,7 +78,8 @@ class Promises:
                 "P4: answers a read with an uncommitted index",
                 process,
             )
-        elif (kind is Append or kind is Heartbeat) and message.commit > process.replica.machine.applied_index:
+        commit = message.index if kind is ReadResponse else message.commit if kind in (Append, Heartbeat) else 0
+        if commit > process.replica.machine.applied_index:
             self._truth.require(
                 process.replica.reads_until <= process.replica.now,
                 "P4: announces a commit that its lease reads do not see yet",

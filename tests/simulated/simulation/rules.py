@@ -20,6 +20,8 @@ from coord._consensus.raft.messages import (
     Persist,
     Propose,
     ReadOk,
+    ReadRequest,
+    Send,
     SnapshotOffer,
     TimeoutNow,
     VoteRequest,
@@ -88,6 +90,10 @@ class Rules:
         self._before: tuple[int, int, int, str, tuple[int, int]] = (0, 0, 0, "", (0, 0))
         #: (term, incarnation): when that disk's member last followed that term's leader, in the simulation's time.
         self._followed_in: dict[tuple[int, int], float] = {}
+        #: By (term, incarnation, number): when that disk's member, in that term, first sent that read request.
+        self._requests: dict[tuple[int, int, int], float] = {}
+        #: By incarnation and term: the latest such time of the requests that the term's leader received while it led.
+        self._requested_in: dict[int, dict[int, float]] = {}
         #: By (leader's place, follower's name): the term and the match index at the last check.
         self._matches: dict[tuple[str, str], tuple[int, int]] = {}
         #: (leader, session, renewal number): when the leader received it, by its own clock and in simulated time.
@@ -140,6 +146,12 @@ class Rules:
             key = process.name, message.session, message.number
             # The first copy counts, because the acknowledgement only confirms that the owner was alive at that time.
             self._renewals.setdefault(key, (process.local(), self._sim.timeline.now))
+        elif type(message) is ReadRequest and (core.role, core.term) == (LEADER, message.term):
+            assert process.current_sender is not None
+            disk = process.current_sender.incarnation
+            sent = self._requests.get((core.term, disk, message.number), -1.0)
+            by_term = self._requested_in.setdefault(disk, {})
+            by_term[core.term] = max(sent, by_term.get(core.term, sent))
 
     def _counts_vote(self, process: SimProcess, message: VoteResponse) -> None:
         """P1: in each term, a disk votes for at most one disk, regardless of member names."""
@@ -226,6 +238,10 @@ class Rules:
         elif kind is ReadOk:
             assert isinstance(command, ReadOk)
             self._on_read_ok(process, command)
+        elif kind is Send and type(command.message) is ReadRequest:
+            core, request = process.replica.core, command.message
+            if request.term == core.term:
+                self._requests.setdefault((core.term, core.incarnation, request.number), self._sim.timeline.now)
         elif kind is Apply:
             assert isinstance(command, Apply)
             self._require(command.batches[-1].last <= self._truth.committed, "I5: applies uncommitted entries", process)
@@ -332,16 +348,16 @@ class Rules:
             process,
         )
 
-    def _was_followed(self, term: int, since: float) -> bool:
+    def _was_followed(self, term: int, since: float, requester: int | None = None) -> bool:
         """Return whether a quorum, counting the leader, has followed the leader of `term` at `since` or later.
 
-        Responses that were already in flight prove nothing (pitfall 31).
+        Responses that were already in flight prove nothing (pitfall 31). The disk `requester` counts too.
         """
         leader, followed_in = self._truth.leaders.get(term), self._followed_in
 
         def follows(name: str, record: MemberRecord) -> bool:
             disks = [record.incarnation] if record.incarnation else self._sim.disks_of(name)
-            return leader in disks or any(followed_in.get((term, disk), -1.0) >= since for disk in disks)
+            return any(disk in (leader, requester) or followed_in.get((term, disk), -1.0) >= since for disk in disks)
 
         process = self._sim.leader_of(term)
         if process is not None:
@@ -609,6 +625,12 @@ class Rules:
             else sorted({core.term} | {term for (term, _), at in self._followed_in.items() if at >= read.invoked})
         )
         confirmed = any(self._was_followed(term, read.invoked) for term in terms)
+        if not leads and not confirmed:
+            # The reader's own member counts if the leader has received a request that it sent after the read began.
+            requested = [
+                term for term, at in self._requested_in.get(core.incarnation, {}).items() if at >= read.invoked
+            ]
+            confirmed = any(self._was_followed(term, read.invoked, core.incarnation) for term in requested)
         if leads and leases and not confirmed:
             # With a lease, a majority has promised not to vote yet. Each voter measures that time by its own clock.
             timeout = core.settings.election_timeout[0] / max(self._sim.knobs.rates)

@@ -14,13 +14,14 @@ from simulated.simulation.scenarios_changes import CHANGE_SCENARIOS
 from simulated.simulation.scenarios_demotions import DEMOTION_SCENARIOS
 from simulated.simulation.scenarios_disks import DISK_SCENARIOS
 from simulated.simulation.scenarios_follower_commit import FOLLOWER_COMMIT_SCENARIOS
+from simulated.simulation.scenarios_follower_reads import FOLLOWER_READ_SCENARIOS
 from simulated.simulation.scenarios_locks import LOCK_SCENARIOS
 from simulated.simulation.scenarios_members import MEMBER_SCENARIOS
 from simulated.simulation.scenarios_protocol import PROTOCOL_SCENARIOS
 from simulated.simulation.scenarios_silence import SILENCE_SCENARIOS
 
 _ALL = [*SCENARIOS, *DISK_SCENARIOS, *MEMBER_SCENARIOS, *CHANGE_SCENARIOS, *LOCK_SCENARIOS, *SILENCE_SCENARIOS]
-_ALL += DEMOTION_SCENARIOS + FOLLOWER_COMMIT_SCENARIOS + PROTOCOL_SCENARIOS
+_ALL += DEMOTION_SCENARIOS + FOLLOWER_COMMIT_SCENARIOS + FOLLOWER_READ_SCENARIOS + PROTOCOL_SCENARIOS
 _SEEDS = range(1, 1 + int(os.environ.get("COORD_STORIES", "1")))
 _CAUGHT = caught.read()
 #: Pairs of a scenario and a seed, without duplicates.

@@ -30,6 +30,7 @@ from coord._consensus.paxos.operations import (
     UNSENT,
 )
 from coord._features.calls.caller import Caller
+from coord._features.config.turns import in_turn
 from coord._features.config.updating import call_update, own_copy
 from coord._features.running import lost_terms
 from coord._features.signatures import Updated
@@ -117,12 +118,16 @@ class Register:
         `fn` receives `default` if the register is empty. A list or dict is copied first. Raises TypeError if `fn`
         changes a list or dict in place, and returns something else.
 
-        `fn` is called again after a concurrent write, so it must have no side effects. Raises Unavailable if conflicts
-        continue until the timeout.
+        `fn` is called again after a concurrent write, so it must have no side effects. The callers in one process
+        queue, as in `ConfigMap.update`. Raises Unavailable if conflicts continue until the timeout.
         """
         check_sync(fn, "update")
         timeout, loop = self._caller.await_group(timeout), self._caller.running_loop()
-        deadline, pause = self._caller.deadline(loop, timeout), 0.002
+        deadline = self._caller.deadline(loop, timeout)
+        return in_turn(self._caller, "register", self.name, deadline, lambda turn: self._update(fn, default, deadline))
+
+    def _update(self, fn: Callable[[Any], Updated], default: Any, deadline: float) -> Updated:
+        loop, pause = self._caller.running_loop(), 0.002
         while True:
             if (entry := self.entry(timeout=max(0.0, deadline - loop.clock()))) is None:
                 version = 0

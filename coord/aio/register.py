@@ -12,6 +12,7 @@ from coord._features import register as registers
 from coord._features.register import RegisterEntry
 from coord._features.signatures import T
 from coord.aio.bridge import Bridge, HasBridge, bridge_of
+from coord.aio.turns import own_turn
 
 
 class Register:
@@ -68,7 +69,8 @@ class Register:
         self, fn: Callable[[Any], Any], *, default: Any = None, timeout: float | timedelta | None = None
     ) -> Any:
         """Set the value to `fn(value)`, and return it. `fn` may be a coroutine function, and may run more than once."""
-        return await self._bridge.update(partial(self.sync.update, default=default), fn, timeout)
+        async with own_turn(self._bridge, "register", self.name, timeout) as (turn, left):
+            return await self._bridge.update(partial(turn.run, self.sync.update, default=default), fn, left)
 
     def __repr__(self) -> str:
         return f"<coord.aio.Register {self.name!r}>"

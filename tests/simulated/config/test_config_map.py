@@ -9,6 +9,7 @@ import pytest
 
 import coord
 from coord._features.config import config_map, listings
+from coord._features.locks.lock import Acquisition
 from coord.testing import Group
 
 pytestmark = pytest.mark.quick
@@ -32,7 +33,7 @@ def test_an_update_that_always_conflicts_ends_at_its_deadline() -> None:
 
 def test_a_contested_update_succeeds_although_its_lock_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     acquire = Mock(side_effect=coord.QueueFull("The queue is full."))
-    monkeypatch.setattr(coord.Lock, "acquire", acquire)
+    monkeypatch.setattr(Acquisition, "steps", acquire)
     with Group(members=1, virtual=True) as group:
         config = group.leader().config
 

@@ -34,6 +34,7 @@ from coord._platform.event_loops import TaskWaiter
 from coord.aio import reads
 from coord.aio.bridge import Bridge, HasBridge, bridge_of
 from coord.aio.changes import ConfigChanges
+from coord.aio.turns import own_turn
 from coord.aio.watch import Watch
 from coord.errors import CoordError
 
@@ -232,7 +233,10 @@ class ConfigMap:
         on a thread.
         """
         misuse.record_write(key)
-        return await self._bridge.update(partial(self.sync.update, key, default=default, ttl=ttl), fn, timeout)
+        commands.check_key(key)
+        async with own_turn(self._bridge, "key", key, timeout) as (turn, left):
+            update = partial(turn.run, self.sync.update, key, default=default, ttl=ttl)
+            return await self._bridge.update(update, fn, left)
 
     async def pop(self, key: str, *default: Any) -> Any:
         """Delete `key` and return its value. If it does not exist, return `default` or raise KeyError."""

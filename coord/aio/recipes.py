@@ -13,6 +13,7 @@ from coord._features.usage import guesses
 from coord.aio.bridge import Bridge
 from coord.aio.reads import read_on_thread
 from coord.aio.subscription import AsyncFeed, Subscription
+from coord.aio.turns import own_turn
 from coord.errors import CoordError, OutcomeUnknown
 
 
@@ -158,7 +159,8 @@ class Counter:
 
     async def add(self, n: int = 1, *, timeout: float | timedelta | None = None) -> int:
         """Add `n` atomically, and return the sum. A cancelled call may still take effect."""
-        return await self._bridge.request(partial(self.sync.add, n), timeout)
+        async with own_turn(self._bridge, "key", counter.key_of(self.name), timeout) as (turn, left):
+            return await self._bridge.request(partial(turn.run, self.sync.add, n), left)
 
 
 def _leave_now(leave: Callable[[float], object]) -> None:

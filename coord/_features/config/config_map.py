@@ -21,7 +21,7 @@ from coord._consensus.machine.records import KeyRecord
 from coord._consensus.machine.replies import OK
 from coord._consensus.machine.values import Value, decode_value, encode_value
 from coord._durations import in_seconds
-from coord._features.calls.caller import Caller, HasCaller, caller_of
+from coord._features.calls.caller import Caller, CallerVar, HasCaller, caller_of
 from coord._features.calls.config_writes import (
     Entry,
     check_revision,
@@ -34,16 +34,14 @@ from coord._features.calls.config_writes import (
 from coord._features.config import listings, reads
 from coord._features.config.own_keys import OWN_PREFIX, omitted_under
 from coord._features.config.retrying import suggesting_retry
+from coord._features.config.turns import Turn, in_turn
+from coord._features.config.update_lock import UpdateLock
 from coord._features.config.updating import NO_TTL, NoTtl, call_update, own_copy
 from coord._features.config.watching import WatchOptions, watch_keys
 from coord._features.locks.hold import Hold, requirement
-from coord._features.locks.lock import Lock, abandon, gate_notice, optional
-from coord._features.running.enclosing import call_for
 from coord._features.signatures import T, Updated
 from coord._features.usage import guesses, misuse
 from coord._features.usage.callbacks import check_sync
-from coord._logs.logs import blocking_logger
-from coord._records.names import update_lock
 from coord._text.strings import plain
 from coord.errors import (
     Conflict,
@@ -51,15 +49,13 @@ from coord.errors import (
     Unavailable,
 )
 
-_log = blocking_logger("coord.config")
-
 #: Pass this as the `revision` of `compare_and_set` or `require_revision` to require that the key does not exist.
 ABSENT = commands.ABSENT
 
-#: Seconds after which `update` stops waiting for its lock and writes anyway, because the holder may be dead.
-_QUEUE_WAIT_SECONDS = 1.0
 #: After a conflict, `update` queues immediately for that key for this many seconds. At most this many keys are tracked.
 _CONTESTED_SECONDS, _CONTESTED_KEYS_MAX = 10.0, 100
+#: Keys with a recent conflict, mapped to the time until which `update` queues for them immediately.
+_CONTESTED: CallerVar[dict[str, float]] = CallerVar(dict, per_lifetime=False)
 #: The minimum timeout, in seconds, for reading the current entry after a conflict.
 _REREAD_SECONDS = 0.1
 
@@ -115,8 +111,7 @@ class ConfigMap(MutableMapping[str, Any]):
         self._is_own = coordinator is self._caller
         self._read = _read_as_given if self._is_own else reads.read
         self._value = _local_value if self._is_own else reads.value
-        #: Keys with a recent conflict, mapped to the time until which `update` queues for them immediately.
-        self._contested: dict[str, float] = {}
+        self._contested = _CONTESTED.get(self._caller)
 
     # -- reading
 
@@ -349,20 +344,23 @@ class ConfigMap(MutableMapping[str, Any]):
             key that expires raises ValueError.
 
         `fn` is called again after a concurrent write, so it must have no side effects. Callers that update the same key
-        wait in a queue, which prevents starvation. Raises Unavailable if other writers keep changing the key until the
-        timeout expires. Raises TypeError if `fn` changes a list or dict in place, and returns something else.
+        wait in a queue, which prevents starvation. A caller that holds up the queue for a second is passed over. Raises
+        Unavailable if other writers keep changing the key until the timeout expires. Once a caller has timed out in the
+        queue, those that have waited for half of their timeout also raise it, so that the others have time to write.
+        Raises TypeError if `fn` changes a list or dict in place, and returns something else.
         """
         put_arguments(key, None, False, None if isinstance(ttl, NoTtl) else ttl)  # validates the key and the TTL
         check_sync(fn, "update")
         self._caller.require_time(timeout)
         timeout, loop = self._await_start(timeout), self._caller.running_loop()
         deadline = self._caller.deadline(loop, timeout)
-        queue = optional(Lock(self._caller, update_lock(key), fenced=True))
+        lock = UpdateLock(self._caller, key)
         try:
-            value = self._update(key, fn, default, ttl, queue, deadline)
-            abandon(queue)
+            value = in_turn(
+                self._caller, "key", key, deadline, partial(self._update, key, fn, default, ttl, lock, deadline)
+            )
         except BaseException:
-            abandon(queue)
+            lock.release()
             raise
         return value
 
@@ -372,14 +370,14 @@ class ConfigMap(MutableMapping[str, Any]):
         fn: Callable[[Any], Updated],
         default: Any,
         ttl: float | timedelta | NoTtl | None,
-        queue: Lock,
+        lock: UpdateLock,
         deadline: float,
+        turn: Turn,
     ) -> Updated:
-        """Retry the update until it succeeds. The caller must release `queue`."""
+        """Retry the update until it succeeds. After an exception, the caller must release `lock`."""
         loop = self._caller.running_loop()
-        update_lock: Hold | None = None
         if loop.clock() < self._contested.get(key, 0.0):
-            update_lock = self._acquire_update_lock(queue, deadline)
+            self._queue_for(key, lock, deadline, turn)
         record = self._caller.config_as_of(True, max(0.0, deadline - loop.clock())).get(key)
         while True:
             if record is not None and record.expires_at and isinstance(ttl, NoTtl):
@@ -399,6 +397,7 @@ class ConfigMap(MutableMapping[str, Any]):
                 self.compare_and_set(
                     key, value, revision=revision, ttl=None if isinstance(ttl, NoTtl) else ttl, timeout=left
                 )
+                lock.release()
                 return value
             except Conflict:
                 # The local copy has the conflicting write, because it is never older than the last response.
@@ -408,8 +407,8 @@ class ConfigMap(MutableMapping[str, Any]):
             if len(self._contested) >= _CONTESTED_KEYS_MAX:
                 self._contested.clear()
             self._contested[key] = loop.clock() + _CONTESTED_SECONDS
-            if update_lock is None:
-                update_lock = self._acquire_update_lock(queue, deadline)
+            if not lock.is_held:
+                self._queue_for(key, lock, deadline, turn)
                 record = self._local_record(key, deadline)
 
     def transaction(self, *, timeout: float | timedelta | None = None) -> Transaction:
@@ -583,21 +582,10 @@ class ConfigMap(MutableMapping[str, Any]):
         timeout = max(_REREAD_SECONDS, deadline - self._caller.running_loop().clock())
         return self._caller.config_as_of(False, timeout).get(key)
 
-    def _acquire_update_lock(self, queue: Lock, deadline: float) -> Hold | None:
-        """Acquire the lock that serializes updates of one key. Return None if it is not granted in time.
-
-        The queue only reduces retries, and correctness depends on revisions alone. A caller therefore still writes if
-        it cannot get the lock, for example because the holder is dead or the queue is full.
-        """
-        if gate_notice(self._caller):
-            return None
-        left = deadline - self._caller.running_loop().clock()
-        seconds = min(_QUEUE_WAIT_SECONDS, left / 2)  # leaves time for the write
-        try:
-            return call_for(None, lambda: queue.acquire(timeout=seconds)) if seconds > 0 else None
-        except CoordError as error:
-            _log.info("Could not acquire the update lock %r: %s", queue.name, error)
-            return None
+    def _queue_for(self, key: str, lock: UpdateLock, deadline: float, turn: Turn) -> None:
+        lock.acquire(turn, deadline)
+        if not lock.is_held:
+            self._contested.pop(key, None)  # or each later caller would wait for the same stuck holder
 
     def _write(
         self, maker: Callable[..., bytes], arguments: tuple[Any, ...], timeout: float | timedelta | None

@@ -172,8 +172,15 @@ class GroupView(Protocol):
         """Whether `config` has every finished write, because the group has no other member and has not moved."""
         ...
 
-    def value_from_memory(self, key: str) -> bytes | None:
-        """Return the encoded value of `key` from a sole copy or a cache, or UNKNOWN if that needs a request."""
+    def copy_in_memory(self, max_age: float | None) -> ConfigReader | None:
+        """Return this process's copy of the whole map, if it has one that meets `max_age`. None asks for a current one.
+
+        Neither this method nor the reader blocks. Raises the error of a coordinator that has stopped.
+        """
+        ...
+
+    def value_from_memory(self, key: str, max_age: float | None = None) -> bytes | None:
+        """Return the encoded value of `key` for a read with `max_age`, or UNKNOWN if that needs a request."""
         ...
 
     def has_data(self) -> bool:

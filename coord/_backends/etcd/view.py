@@ -102,7 +102,10 @@ class EtcdView:
     ) -> ConfigReader:
         return EtcdReader(self, timeout, min_revision or 0)
 
-    def value_from_memory(self, key: str) -> bytes | None:
+    def copy_in_memory(self, max_age: float | None) -> None:
+        self._loop.check()
+
+    def value_from_memory(self, key: str, max_age: float | None = None) -> bytes | None:
         return UNKNOWN
 
     def has_data(self) -> bool:

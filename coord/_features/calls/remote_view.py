@@ -115,6 +115,7 @@ class RemoteView(ConsensusView):
         self._loop = loop
         caller.inline_write = inline_write
         self.caches = Caches(caches, loop.post)
+        self._has_caches = bool(caches)
         self.local_reads = LocalReads(loop)
         #: Like `LocalReads.find`, but finds nothing if there are `caches`, which must record each read.
         self.remembered: Callable[[str], QueryResponse | None] = _nothing if caches else self.local_reads.find
@@ -233,13 +234,21 @@ class RemoteView(ConsensusView):
     def is_sole_copy(self) -> bool:
         return self._connection.is_sole_copy
 
-    def value_from_memory(self, key: str) -> bytes | None:
+    def copy_in_memory(self, max_age: float | None) -> None:
         self._loop.check()
-        if type(key) is not str:
+
+    def value_from_memory(self, key: str, max_age: float | None = None) -> bytes | None:
+        self._loop.check()
+        if type(key) is not str or not (max_age is None or max_age == math.inf or self.age() <= max_age):
             return UNKNOWN
         if answer := self.remembered(key):
             row: KeyRow | None = answer.value
-            return UNKNOWN if not self._connection.is_sole_copy else None if row is None else row[1]
+            connection = self._connection
+            if connection.is_sole_copy or (
+                max_age is not None and connection.has_data() and not connection.is_handed_over
+            ):
+                return None if row is None else row[1]
+            return UNKNOWN
         if (mirror := self.caches.copy_of(key, 0)) is None or self.has_moved:
             return UNKNOWN
         encoded = mirror.copy.value(key)
@@ -291,7 +300,8 @@ class RemoteView(ConsensusView):
 
     def age(self) -> float:
         now = self._loop.clock()
-        return max(self.remote.connection.age(now), now - self.caches.fresh_at())
+        age = self._connection.age(now)
+        return max(age, now - self.caches.fresh_at()) if self._has_caches else age
 
     def group_time(self) -> int:
         return self.remote.cluster_time
@@ -646,6 +656,8 @@ class RemoteReader:
         return None if record is None else record.value
 
     def get(self, key: str) -> KeyRecord | None:
+        if self._is_plain and type(key) is str and (answer := self._view.remembered(key)):
+            return None if answer.value is None else record_of(answer.value)
         if not key or not is_valid_key_text(key):
             return None
         if (mirror := self._cached(key)) is not None:

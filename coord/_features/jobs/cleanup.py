@@ -33,7 +33,7 @@ PERIODS_MAX = 1000
 #: A cleanup lists all of the job's records, so on average it runs only once in this many periods.
 _PERIODS_PER_CLEANUP = 64
 #: Deletes per transaction. With their conditions, they must fit into etcd's limit on operations.
-_BATCH = 50
+DELETES_MAX = 50
 _NAMES_MAX = 10_000
 
 #: The jobs whose next run in this process need not search for records that have expired by the machine's clock.
@@ -158,8 +158,8 @@ def _list(caller: Caller, period: Period, *, whole: bool) -> _JobEntries:
 
 
 def _delete(caller: Caller, entries: list[Entry]) -> None:
-    for start in range(0, len(entries), _BATCH):
-        batch = {entry.key: entry.revision for entry in entries[start : start + _BATCH]}
+    for start in range(0, len(entries), DELETES_MAX):
+        batch = {entry.key: entry.revision for entry in entries[start : start + DELETES_MAX]}
         while batch:
             try:
                 with ConfigMap(caller).transaction() as transaction:

@@ -6,7 +6,9 @@ import pytest
 
 import coord
 from coord._backends.control import held_locks
+from coord._backends.control.operations import OPERATIONS
 from coord._features.calls.local_view import LocalView
+from coord._features.jobs.store import CoordinatorStore
 from support.command_line import Process, error_line, output, parsed, run
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
@@ -35,6 +37,38 @@ def test_attempts_are_listed_in_the_order_of_their_revisions(here, workdir):
         here.config[f"coord/once/report/{key}"] = {"state": state, "began": began, "explicit": True}
     job = parsed("job", "show", "report", "-d", str(workdir))
     assert (job["state"], [attempt["key"] for attempt in job["attempts"]]) == ("failing", ["a", "z"])
+
+
+def fill_records(here, count):
+    with here.config.transaction() as change:
+        for number in range(count):
+            change.put(f"coord/once/charge/{number:03}", {"state": "done", "began": 1e9, "explicit": True})
+
+
+@pytest.mark.parametrize("is_old_member", [False, True])
+def test_remove_deletes_in_batches_if_the_member_can(here, workdir, monkeypatch, is_old_member):
+    if is_old_member:
+        monkeypatch.delitem(OPERATIONS, "delete_together")
+    fill_records(here, 120)
+    with here.config.watch("coord/once/charge/", initial=False, conflate=False, timeout=MAX_WAIT) as watch:
+        output("job", "remove", "charge", "-d", str(workdir))
+        assert len({next(watch).revision for _ in range(120)}) == (120 if is_old_member else 3)
+    assert not here.config.keys("coord/once/charge/")
+
+
+def test_remove_skips_an_expired_record_and_stops_at_one_that_a_run_has_written(here, workdir, monkeypatch):
+    fill_records(here, 120)
+    delete_together = CoordinatorStore.delete_together
+
+    def interfere(store, revisions):
+        if "coord/once/charge/000" in revisions:
+            del here.config["coord/once/charge/007"]
+            here.config["coord/once/charge/110"] = {"state": "running", "began": 2e9, "explicit": True}
+        delete_together(store, revisions)
+
+    monkeypatch.setattr(CoordinatorStore, "delete_together", interfere)
+    assert "charge/110 has just changed" in error_line(1, "job", "remove", "charge", "-d", str(workdir))
+    assert here.config.keys("coord/once/charge/") == [f"coord/once/charge/{number}" for number in range(110, 120)]
 
 
 def test_bad_input_and_a_stopped_member(here, workdir):

@@ -102,6 +102,12 @@ class Dialer(ZeroMQTransport):
             return None
         return self.inline_pool.take(direct, target.endpoint)
 
+    def is_drained(self, peer: str | None) -> bool:
+        """Return whether `peer` has a direct connection without unread input. May be called from any thread."""
+        link = self._links.get(peer or "")
+        direct = None if link is None else link.direct
+        return direct is not None and direct.is_drained()
+
     def carries_notices(self, peer: str | None) -> bool:
         """Return whether `peer` is this host's member, and has a direct connection. May be called from any thread."""
         link = self._links.get(self._keyless_peer) if peer == self._keyless_peer else None

@@ -96,6 +96,11 @@ class Connection:
             self._direct.poller.watch(connected.fileno(), self._on_ready)
         return is_whole
 
+    def is_drained(self) -> bool:
+        """Return True only if `receive` has taken all that has arrived. May be called from any thread."""
+        connected = self.socket
+        return connected is not None and nonblocking.CAN_PEEK and not nonblocking.peek(connected) and not self._unread
+
     def receive(self, limit: int, arrived: list[Arrival]) -> bool:
         """Add up to `limit` frames to `arrived`.
 

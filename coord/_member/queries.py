@@ -39,6 +39,7 @@ def lock(replica: QueriedState, name: str) -> LockFacts:
         locks.queue(name),
         locks.delayed(name),
         cached=locks.cached(name),
+        pins=locks.pins(name),
     )
 
 

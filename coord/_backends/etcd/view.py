@@ -207,13 +207,16 @@ class EtcdView:
     # -- locks
 
     def lock(self, name: str, timeout: float | None = None) -> LockFacts:
-        delays: dict[int, Delay] = {}
         with self.reading(timeout) as deadline:
-            state, now = self._lock(name, b"", deadline), time.time_ns()
-            for claim, pair in state.delays.values():
-                until = now + (kv.lifetime(self.gateway, pair.lease, deadline)[0] + 1) * NANOSECONDS
-                delay = until, 0 if claim.shared else until, claim.owner
-                delays[claim.slot] = max(delay, delays.get(claim.slot, delay))
+            return self._facts(name, self._lock(name, b"", deadline), deadline)
+
+    def _facts(self, name: str, state: LockState, deadline: float) -> LockFacts:
+        delays: dict[int, Delay] = {}
+        now = time.time_ns()
+        for claim, pair in state.delays.values():
+            until = now + (kv.lifetime(self.gateway, pair.lease, deadline)[0] + 1) * NANOSECONDS
+            delay = until, 0 if claim.shared else until, claim.owner
+            delays[claim.slot] = max(delay, delays.get(claim.slot, delay))
         holders = [_hold(name, one) for one in state.holders.values()]
         queue = [_waiting(name, one) for one in state.queue.values()]
         return LockFacts(now, True, state.permits, holders, queue, delays)
@@ -248,8 +251,15 @@ class EtcdView:
         return sorted(set(map(self._lock_name, pairs)))
 
     def locks(self, names: Sequence[str], timeout: float | None = None) -> list[tuple[str, LockFacts]]:
-        loop, deadline = self._loop, self._caller.deadline(self._loop, timeout)
-        return [(name, self.lock(name, max(0.0, deadline - loop.clock()))) for name in names]
+        if not (prefixes := {name: self.layout.lock(name) for name in names}):
+            return []
+        # Callers pass neighbouring names, so a single scan reads few other locks.
+        span = kv.under(max(prefixes.values())) | kv.one(min(prefixes.values()))
+        with self.reading(timeout) as deadline:
+            revision, pairs = kv.scan(self.gateway, span, deadline)
+            keys = {name: list(own) for name, own in groupby(pairs, self._lock_name)}
+            states = ((name, LockState(prefixes[name], revision, keys.get(name, []))) for name in names)
+            return [(name, self._facts(name, state, deadline)) for name, state in states]
 
     def all_locks(self, deadline: float) -> tuple[int, list[LockView]]:
         """Return the time as in `LockFacts`, and every lock that is in use, from a single scan."""

@@ -41,6 +41,10 @@ CLIENT_NAME_BYTES_MAX = 63 - 1 - INSTANCE_DIGITS
 ROWS_MAX = WINDOW
 #: No more rows are added to a message of this size. The last row can exceed it, up to `max_frame_bytes` per frame.
 PAGE_BYTES = 128 << 10
+#: The most names in a "lock_batch" query, so that even the longest ones fit into a client's message.
+BATCH_NAMES_MAX = 200
+#: Separates those names. UTF-8 never contains this byte.
+NAME_SEPARATOR = b"\xff"
 #: The longest entry of an InlineSubmit.
 INLINE_ENTRY_BYTES_MAX = 16 << 10
 #: The longest `Declined.reason`, and the most `Declined.addresses`.
@@ -216,11 +220,13 @@ class QueryRequest:
     - "destination" (): the group's new address if a move is complete, or else "". Sent only to a member whose `Welcome`
       has the setting "handed_over".
     - "lock" (name): (cluster time, whether the group can grant anything yet, permits or 0, holders, queue, delays,
-      number of holders, length of the queue), followed by the (session, request) of each cached hold. At most
-      ROWS_MAX of each. Holders have the fields of
-      `coord._consensus.machine.lock_table.HoldRecord`, those in the queue the fields of `Waiting`, all with b"" as
-      `value` unless that names a `coord` command. Delays are (slot, not before, not before for shared requests,
+      pins, length of the queue), followed by the (session, request) of each cached hold. At most ROWS_MAX of each.
+      In place of the pins, members of 0.10.0 send a number, and their clients ignore that field. Holders have the
+      fields of `coord._consensus.machine.lock_table.HoldRecord`, those in the queue the fields of `Waiting`, all with
+      b"" as `value` unless that names a `coord` command. Delays are (slot, not before, not before for shared requests,
       owner).
+    - "lock_batch" (names in UTF-8, joined by NAME_SEPARATOR): the answers to "lock" for as many of the first names as
+      fit into a page, but at least one. Members of 0.10.0 answer UNSUPPORTED.
     - "locks" (prefix, after): (names, whether there are more). In order, from the first above `after` on.
     - "sessions" (after): a page of `SessionRow`s as JSON, in order, whose ids are above `after`.
     - "leader" (lock): the holder of an election's lock: (owner, token, value, for how long it has held it), or None.

@@ -290,7 +290,8 @@ class Lock:
 
         Blocks like `locked`. Raises Unavailable after `default_timeout`.
         """
-        return _describe(facts_in_use(self._caller, self.name), self, self._caller.view.pins(self.name))
+        facts = facts_in_use(self._caller, self.name)
+        return _describe(facts, self, self._caller.view.pins(self.name) if facts.pins is None else facts.pins)
 
     def __enter__(self) -> Hold:
         caller = calling_frame()

@@ -85,6 +85,7 @@ _QUERIES: dict[str, list[Any]] = {
     "range": ["", "", 0, True],
     "tracked_get": ["db/"],
     "tracked_range": ["", "", 0, True],
+    "lock_batch": [b"jobs/1\xffpool"],
     "locks": ["", ""],
     **{name: [TRANSACTION] for name in ("pins", "transaction", "transactions", "decided")},
     "stem": [ONE],

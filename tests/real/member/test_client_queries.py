@@ -96,8 +96,11 @@ def test_locks(client: RawClient, member: str, make_client: Maker) -> None:
     other = make_client("other").open(member)
     _, token, _ = client.do(member, commands.acquire, "lock", False, 1, 0, True, 5, False, b"value")
     other.do(member, commands.acquire, "lock", False, 1, 3)
-    time, ready, permits, holders, queue, delays, held, waiting = client.query(member, "lock", "lock").value
-    assert (ready, permits, delays, held, waiting) == (True, 1, (), 1, 1)
+    time, ready, permits, holders, queue, delays, pins, waiting = client.query(member, "lock", "lock").value
+    assert (ready, permits, delays, pins, waiting) == (True, 1, (), (), 1)
+    used, unused = client.query(member, "lock_batch", b"lock\xffunused").value
+    assert (used[2:5], unused[2:5]) == ((permits, holders, queue), (0, (), ()))
+    assert client.query(member, "lock_batch", b"\xfe").status == REFUSED
     assert time > 0
     ((name, session, request, owner, shared, slot, found, delay, value, granted_at, _),) = holders
     assert (name, session, request, owner) == ("lock", client.session, 1, client.identity.name)

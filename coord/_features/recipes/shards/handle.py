@@ -103,7 +103,7 @@ class Shards:
         use a different `count` or `prefix` from this handle, no item has an owner.
 
         timeout: the limit for the whole call in seconds, after which it raises Unavailable. None uses
-            `default_timeout`. A client makes one query per item, so allow more time for many items on a slow network.
+            `default_timeout`.
         """
         caller, layout = self._caller, self._settings.layout
         timeout, loop = caller.await_start(timeout), caller.running_loop()

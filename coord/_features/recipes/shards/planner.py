@@ -204,8 +204,8 @@ class Planner(Owner):
         """Check whether all item locks are free. Runs on a separate thread, because the queries block."""
         loop, view, free = self._loop, self._caller.view, False
         try:
-            locks = map(view.lock, view.lock_names(shard_locks_prefix(self._shards)))
-            free = not any(lock.holders or lock.delays_left(False) for lock in locks)
+            locks = view.locks(view.lock_names(shard_locks_prefix(self._shards)))
+            free = not any(lock.holders or lock.delays_left(False) for _, lock in locks)
         except CoordError as error:
             if loop.local.failure is None and self.campaign.is_wanted:
                 _log.warning("Shard set %r cannot check its locks before assigning items: %s", self._shards, error)

@@ -9,9 +9,11 @@ opaque bytes.
 from __future__ import annotations
 
 import math
+from array import array
 from typing import Any
 
 import msgpack
+from msgpack import unpackb
 
 from coord.errors import QuotaExceeded, UnstorableValue
 
@@ -27,6 +29,13 @@ _ENCODED_BYTES_MAX = 2 << 20
 #: A pool of idle packers, and the size of their buffers.
 _packers: list[Any] = []
 _PACKER_BYTES = 4096
+
+#: The hashes of encoded values that have passed the check, which takes many times as long as decoding. A hash selects
+#: its slot. The table keeps no value alive, and each caller still gets a new object.
+_SLOT_MASK = 4095
+_checked = array("q", bytes(8 * (_SLOT_MASK + 1)))
+#: Every decoded value of these types is valid.
+_ALWAYS_VALID = frozenset({str, bytes, int, bool, type(None)})
 
 _ADVICE: dict[type, str] = {
     tuple: "cannot be stored because it would be read back as a list. Use a list.",
@@ -72,15 +81,19 @@ def encode_value(value: Value, path: str = "value", limit: int = _ENCODED_BYTES_
 def decode_value(data: bytes) -> Value:
     """Decode the output of `encode_value` into a new object. Raises UnstorableValue if `data` is invalid."""
     try:
-        value: Value = msgpack.unpackb(data)
+        value: Value = unpackb(data)
     except (ValueError, TypeError, msgpack.UnpackException) as error:
         raise UnstorableValue(f"Cannot decode the stored value: {error}") from error
-    if type(value) is str or type(value) is bytes:
+    if type(value) in _ALWAYS_VALID:
+        return value
+    digest = hash(data)
+    if _checked[digest & _SLOT_MASK] == digest:
         return value
     try:
         _check(value, 0, len(data))
     except _InvalidItem as error:
         raise UnstorableValue(f"Cannot decode the stored value: {error}") from None
+    _checked[digest & _SLOT_MASK] = digest
     return value
 
 

@@ -14,6 +14,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from coord._backends.etcd.layout import from_etcd, to_etcd
+from coord._consensus.machine import values
 from coord._consensus.machine.values import DEPTH_MAX, UnstorableValue, Value, decode_value, encode_value
 from coord.errors import QuotaExceeded
 from coord.options import VALUE_BYTES_MAX
@@ -137,8 +138,17 @@ def test_nesting_is_bounded_and_a_value_inside_itself_is_refused() -> None:
     ],
 )
 def test_invalid_bytes_are_refused(data: bytes) -> None:
-    with pytest.raises(UnstorableValue):
-        decode_value(data)
+    for _ in range(2):
+        with pytest.raises(UnstorableValue):
+            decode_value(data)
+
+
+def test_a_value_is_checked_once_and_copied_each_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    first: Any = decode_value(encode_value({"a": [1]}))
+    first["a"].append(2)
+    data = encode_value({"a": [1]})
+    monkeypatch.setattr(values, "_check", lambda *arguments: pytest.fail("the value was checked again"))
+    assert decode_value(data) == {"a": [1]}
 
 
 def test_decoding_any_bytes_gives_a_value_or_the_named_error() -> None:

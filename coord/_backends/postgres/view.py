@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Sequence
+from functools import cached_property
 from typing import NamedTuple
 
 from coord._backends.postgres.engine import PostgresEngine
@@ -33,7 +34,7 @@ class PostgresView(LocalView):
         #: The watches that the loop has yet to resume. This process may fork before it does.
         self._resuming: weakref.WeakKeyDictionary[Watch, _Position] = weakref.WeakKeyDictionary()
 
-    @property
+    @cached_property
     def copy(self) -> PostgresEngine:
         engine = self._loop.engine
         assert isinstance(engine, PostgresEngine)

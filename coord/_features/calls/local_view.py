@@ -10,6 +10,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING
 
 from coord._client.view import (
@@ -48,13 +49,6 @@ _log = Log("coord.config")
 _LARGE_WATCH_KEYS, _PRESENT_TRIES = 2000, 3
 
 
-class _ConfigOnFirstRead:
-    """A placeholder for `LocalView.config` that makes the first read wait for the group."""
-
-    def __get__(self, view: LocalView, kind: type[LocalView]) -> ConfigReader:
-        return view._first_copy(view._caller.deadline(view._loop, None))
-
-
 class LocalView(ABC):
     """Implements the reads of `GroupView` on a `LocalCopy`. A subclass adds the operations that depend on the log."""
 
@@ -64,10 +58,14 @@ class LocalView(ABC):
         """Create the view. It must not be used before the loop is running."""
         self._caller = caller
         self._loop = loop
+        self._clock = loop.clock
         self._empty_warning = WarnOnce()
+        #: The local copy, once a read has found the group's data in it.
+        self._loaded: ConfigReader | None = None
 
-    #: The first read replaces this with the local copy of the config map, so that plain reads have no overhead.
-    config = _ConfigOnFirstRead()
+    @property
+    def config(self) -> ConfigReader:
+        return self._first_copy(self._caller.deadline(self._loop, None)) if self._loaded is None else self._loaded
 
     @property
     def is_sole_copy(self) -> bool:
@@ -97,7 +95,7 @@ class LocalView(ABC):
         if max_age is not None and not linearizable and self.age() > max_age:
             self._await_data(deadline)
             self._refresh(max_age, deadline)
-        return self.config if "config" in self.__dict__ else self._first_copy(deadline)
+        return self._first_copy(deadline) if self._loaded is None else self._loaded
 
     def _confirm(self, timeout: float | None) -> None:
         """Wait until the copy includes every write that was committed before this call."""
@@ -113,9 +111,20 @@ class LocalView(ABC):
                 return
         raise too_stale(self.age(), max_age)
 
-    def value_from_memory(self, key: str) -> bytes | None:
-        self._loop.check()
-        return self.config.value(key) if self.is_sole_copy else UNKNOWN
+    def copy_in_memory(self, max_age: float | None) -> ConfigReader | None:
+        copy = self.copy
+        if copy.failure is not None:
+            self._loop.check()
+        if max_age is None:
+            return self._loaded if self.is_sole_copy else None
+        # `age` takes longer, and is lower only on an idle member.
+        if max_age == inf or self._clock() - copy.freshness.fresh_at <= max_age or self.age() <= max_age:
+            return None if copy.machine.move.stage == HANDED_OVER else self._loaded
+        return None
+
+    def value_from_memory(self, key: str, max_age: float | None = None) -> bytes | None:
+        store = self.copy_in_memory(max_age)
+        return UNKNOWN if store is None else store.value(key)
 
     def has_data(self) -> bool:
         return not self.copy.freshness.is_blank
@@ -138,7 +147,7 @@ class LocalView(ABC):
 
     def is_ready(self) -> bool:
         copy = self.copy
-        return copy.can_send and copy.status.age(self._loop.clock()) < float("inf")
+        return copy.can_send and copy.status.age(self._loop.clock()) < inf
 
     def lacks_majority(self) -> bool:
         return self.copy.status.lacks_majority()
@@ -152,17 +161,17 @@ class LocalView(ABC):
         store = copy.machine.store
         self._await_data(deadline)
         if copy.freshness.is_blank:
-            return store  # without replacing `config`: reads must wait again once the group can be reached
+            return store  # without setting `_loaded`: reads must wait again once the group can be reached
         if copy.freshness.recovered_data and not self.is_ready():
             if loop.must_not_wait():
                 return store
             with suppress(CoordError):
                 loop.when(lambda: self.is_ready() or None, min(deadline, loop.clock() + FIRST_COPY_SECONDS))
                 # Warn only if the copy was never up to date. An outage after a healthy start is logged elsewhere.
-                if self.age() == float("inf"):
+                if self.age() == inf:
                     why = "no majority has been reachable" if self.lacks_majority() else "this copy has not caught up"
                     _log.warning("%s: %s since startup, so reads may be stale", loop.name, why)
-        self.__dict__["config"] = store
+        self._loaded = store
         return store
 
     def _await_data(self, deadline: float | None = None) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, MutableMapping
 from concurrent.futures import Future
+from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 from operator import methodcaller
@@ -112,6 +113,7 @@ class ConfigMap(MutableMapping[str, Any]):
         self._read = _read_as_given if self._is_own else reads.read
         self._value = _local_value if self._is_own else reads.value
         self._contested = _CONTESTED.get(self._caller)
+        self._omitted = _omit_nothing if self._is_own else omitted_under
 
     # -- reading
 
@@ -154,11 +156,11 @@ class ConfigMap(MutableMapping[str, Any]):
         this coordinator's own writes. After a restart without a quorum, it has the data from the member's disk. After a
         crash, that data may lack the writes of the member's last two seconds.
         """
-        if linearizable or timeout is not None or max_age is not None or min_revision is not None:
+        if linearizable or timeout is not None or min_revision is not None:
             look = methodcaller("value", key)
             encoded = self._read(self._caller, look, key, linearizable, timeout, max_age, min_revision)
         else:
-            encoded = self._value(self._caller, key)
+            encoded = self._value(self._caller, key, max_age)
         return default if encoded is None else decode_value(encoded)
 
     def entry(
@@ -171,7 +173,7 @@ class ConfigMap(MutableMapping[str, Any]):
         min_revision: int | None = None,
     ) -> Entry | None:
         """Return the `Entry` of `key`, with its value and revision, or None. See `get` for the arguments."""
-        record = self._read(self._caller, methodcaller("get", key), key, linearizable, timeout, max_age, min_revision)
+        record = self._read(self._caller, lambda copy: copy.get(key), key, linearizable, timeout, max_age, min_revision)
         if record is None:
             return None
         return entry_of(key, record, self._caller.view.group_time() if record.expires_at else 0)
@@ -433,12 +435,16 @@ class ConfigMap(MutableMapping[str, Any]):
         raise KeyError(key)
 
     def setdefault(self, key: str, default: Any = None) -> Any:
-        """Return the value of `key`. If the key does not exist, atomically set it to `default` first."""
-        try:
-            self.compare_and_set(key, default, revision=ABSENT)
-            return default
-        except Conflict as conflict:
-            return self[key] if conflict.entry is None else conflict.entry.value
+        """Return the value of `key`. If the key does not exist, atomically set it to `default` first.
+
+        An existing key costs one read with `linearizable=True`, and no write.
+        """
+        put_arguments(key, default, False, None)  # so that a mistake does not stay hidden while the key exists
+        while (entry := self.entry(key, linearizable=True)) is None:
+            with suppress(Conflict):
+                self.compare_and_set(key, default, revision=ABSENT)
+                return default
+        return entry.value
 
     def popitem(self) -> tuple[str, Any]:
         """Delete the first key and return it with its value. Raises KeyError if the map is empty."""
@@ -572,9 +578,6 @@ class ConfigMap(MutableMapping[str, Any]):
 
     # -- internal
 
-    def _omitted(self, prefix: str) -> tuple[str, ...]:
-        return () if self._is_own else omitted_under(prefix)
-
     def _await_start(self, timeout: float | timedelta | None) -> float | None:
         return self._caller.await_start(timeout) if self._is_own else self._caller.await_group(timeout)
 
@@ -614,12 +617,18 @@ def _read_as_given(
     return look(caller.config_as_of(linearizable, timeout, max_age, min_revision))
 
 
-def _local_value(caller: Caller, key: str) -> bytes | None:
-    return caller.config_as_of(False, None).value(key)
+def _local_value(caller: Caller, key: str, max_age: float | timedelta | None = None) -> bytes | None:
+    return caller.config_as_of(False, None, max_age).value(key)
+
+
+def _omit_nothing(prefix: str) -> tuple[str, ...]:
+    return ()
 
 
 def check_prefix(prefix: str | None) -> str:
     """Return the prefix of a range read as a plain string. None means all keys."""
+    if type(prefix) is str and "*" not in prefix:
+        return prefix
     if prefix is not None and not isinstance(prefix, str):
         raise TypeError(f"A key prefix must be a str, not {type(prefix).__name__}.")
     if prefix and "*" in prefix:

@@ -9,11 +9,14 @@ import math
 import os
 from collections.abc import Callable
 from datetime import timedelta
+from operator import methodcaller
 from typing import Any, TypeVar
 
 from coord._client.moved import moved
 from coord._client.view import UNKNOWN, ConfigReader
+from coord._durations import in_seconds
 from coord._features.calls.caller import Caller
+from coord._features.calls.config_writes import check_max_age
 from coord._features.locks import blocks
 from coord._features.running.enclosing import is_inside_block, is_inside_work
 from coord._process.coordinators.lifecycle import State
@@ -29,14 +32,22 @@ _CHECK_SECONDS = 1.0
 _SLOW_SECONDS = 9.0
 
 
-def value(caller: Caller, key: str) -> bytes | None:
-    """Return the current encoded value of `key`. This is `read` without its overhead, for a value from memory."""
+def value(caller: Caller, key: str, max_age: Any = None) -> bytes | None:
+    """Return the encoded value of `key`. This is `read` without its overhead, for a value from memory."""
+    if max_age is not None and type(max_age) is not float and type(max_age) is not int:
+        max_age = _plain_age(max_age)
     lifecycle = caller.lifecycle
     if lifecycle.state is _RUNNING and (not lifecycle.is_restartable or caller.pid == os.getpid()):
-        encoded = caller.view.value_from_memory(key)
+        encoded = caller.view.value_from_memory(key, max_age)
         if encoded is not UNKNOWN:
             return encoded
-    return read(caller, lambda reader: reader.value(key), key)
+    return read(caller, methodcaller("value", key), key, max_age=max_age)
+
+
+def _plain_age(max_age: float | timedelta) -> float:
+    """Return `max_age` as a float. A float needs no check, because no copy meets NaN, which is then rejected."""
+    check_max_age(seconds := in_seconds(max_age, "max_age"))
+    return float(seconds)
 
 
 def read(
@@ -45,7 +56,7 @@ def read(
     subject: str | None,
     linearizable: bool = False,
     timeout: _Seconds = None,
-    max_age: _Seconds = None,
+    max_age: Any = None,
     min_revision: int | None = None,
 ) -> T:
     """Return the result of `look` for a reader that meets the arguments of `ConfigMap.get`.
@@ -54,12 +65,17 @@ def read(
     subject: the key or prefix that `look` reads, or None if a client's cache must not answer.
     """
     # Most reads of a local copy need none of the rules for an outage, which would take as long as the read.
-    is_plain = not linearizable and timeout is None and min_revision is None
-    if is_plain and (max_age is None or max_age == math.inf) and caller.lifecycle.state is _RUNNING:
-        caller.running_loop().check()
+    lifecycle = caller.lifecycle
+    is_running = lifecycle.state is _RUNNING and (not lifecycle.is_restartable or caller.pid == os.getpid())
+    if is_running and not linearizable and timeout is None and min_revision is None:
+        if max_age is not None and type(max_age) is not float and type(max_age) is not int:
+            max_age = _plain_age(max_age)
         view = caller.view
+        if (store := view.copy_in_memory(max_age)) is not None:
+            return look(store)
         is_sole = view.is_sole_copy
-        if (is_sole or _may_use_copy(caller, subject, max_age)) and not view.is_down(False):
+        is_recent = max_age is None or max_age == math.inf or view.age() <= max_age
+        if is_recent and (is_sole or _may_use_copy(caller, subject, max_age)) and not view.is_down(False):
             try:
                 found = look(view.config)
                 if view.is_sole_copy if is_sole else not view.has_moved:  # another member may have answered

@@ -49,7 +49,10 @@ class Counter:
 
         max_age: accept a value that is this many seconds old. See `ConfigMap.get`.
         """
-        return read(self, linearizable=max_age is None, timeout=timeout, max_age=max_age)
+        found = self._config.get(
+            self._key, self.default, linearizable=max_age is None, timeout=timeout, max_age=max_age
+        )
+        return self._checked(found)
 
     def add(self, n: int = 1, *, timeout: float | timedelta | None = None) -> int:
         """Atomically add `n`, which may be negative, and return the sum.

@@ -12,6 +12,7 @@ from dataclasses import replace
 import pytest
 
 import coord
+from coord._consensus.machine import commands
 from coord._consensus.machine.commands import WINDOW
 from coord._features.calls.caller import caller_of
 from real.conformance.deployment import OPTIONS, is_newest, loop_of
@@ -188,6 +189,14 @@ def test_each_of_many_large_conflicts_carries_the_entry(cfg):
         assert isinstance(conflict, coord.Conflict)
         assert conflict.entry.value == value
         assert conflict.entry.revision == revision
+
+
+def test_setdefault_writes_nothing_for_an_existing_key(cfg, other, monkeypatch):
+    other.config["k"] = [1]
+    monkeypatch.setattr(commands, "put", lambda *arguments: pytest.fail("a write was sent"))
+    assert cfg.setdefault("k", 2) == [1]
+    with pytest.raises(coord.UnstorableValue):
+        cfg.setdefault("k", {2})
 
 
 def test_setdefault_and_pop(cfg):

@@ -2,6 +2,7 @@
 
 import math
 from contextlib import ExitStack
+from datetime import timedelta
 
 import pytest
 
@@ -69,6 +70,45 @@ def test_a_partitioned_member_fails_unless_an_old_value_is_accepted(group, name)
         READS[name](follower)
     if name in WITH_ARGUMENTS:
         assert READS[name](follower, max_age=math.inf) == 1
+
+
+@pytest.mark.parametrize("max_age", [math.inf, 60, 60.0, timedelta(minutes=1)])
+@pytest.mark.parametrize("name", WITH_ARGUMENTS)
+def test_a_copy_that_is_recent_enough_is_read_without_the_rules_for_an_outage(group, name, max_age, monkeypatch):
+    follower = group.followers()[0]
+    assert follower.config["k"] == 1
+    monkeypatch.setattr(reads, "Attempts", None)
+    assert READS[name](follower, max_age=max_age) == 1
+
+
+@pytest.mark.parametrize("max_age", [math.nan, "1"])
+@pytest.mark.parametrize("name", ["get", "entry"])
+def test_an_invalid_age_is_rejected_even_by_a_sole_member(name, max_age):
+    with Group(members=1, virtual=True) as group:
+        write(node := group.leader(), 1)
+        assert READS[name](node) == 1
+        with pytest.raises(ValueError, match="max_age"):
+            READS[name](node, max_age=max_age)
+
+
+def test_setdefault_uses_no_old_copy(group):
+    leader, follower = group.leader(), group.followers()[0]
+    group.partition([follower])
+    del leader.config["k"]
+    group.heal()
+    assert follower.config.setdefault("k", 2) == leader.config["k"] == 2
+
+
+def test_setdefault_returns_the_value_of_a_writer_that_came_between_its_read_and_its_write(group, monkeypatch):
+    config, other = (node.config for node in group.followers())
+    write_if_absent = config.compare_and_set
+
+    def lose_race(*arguments, **keywords):
+        other["new"] = 1
+        return write_if_absent(*arguments, **keywords)
+
+    monkeypatch.setattr(config, "compare_and_set", lose_race)
+    assert config.setdefault("new", 2) == 1
 
 
 def test_the_revision_is_current(group):

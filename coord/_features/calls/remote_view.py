@@ -50,10 +50,12 @@ from coord._consensus.machine.transaction_rows import Row
 from coord._consensus.paxos.operations import UNSENT, WRITES
 from coord._consensus.security.permissions import not_allowed
 from coord._consensus.wire.client_messages import (
+    BATCH_NAMES_MAX,
     COMPACTED,
     DENIED,
     LATE,
     LIMITS,
+    NAME_SEPARATOR,
     NOT_LEADER,
     OK,
     REFUSED,
@@ -445,18 +447,7 @@ class RemoteView(ConsensusView):
     # -- locks
 
     def lock(self, name: str, timeout: float | None = None) -> LockFacts:
-        answer = self.query("lock", name, timeout=timeout)
-        time, ready, permits, holders, queue, delays, _, waiting, *cached = answer.value
-        return LockFacts(
-            time,
-            ready,
-            permits,
-            [HoldRecord(*row) for row in holders],
-            [Waiting(*row) for row in queue],
-            {slot: (not_before, shared, owner) for slot, not_before, shared, owner in delays},
-            waiting - len(queue),
-            tuple(cached),
-        )
+        return _lock_facts(self.query("lock", name, timeout=timeout).value)
 
     def sessions(self, timeout: float) -> list[SessionRow]:
         deadline = self._caller.deadline(self._loop, timeout)
@@ -474,8 +465,13 @@ class RemoteView(ConsensusView):
         return found
 
     def locks(self, names: Sequence[str], timeout: float | None = None) -> list[tuple[str, LockFacts]]:
-        loop, deadline = self._loop, self._caller.deadline(self._loop, timeout)
-        return [(name, self.lock(name, max(0.0, deadline - loop.clock()))) for name in names]
+        query = partial(self.query, timeout=timeout, deadline=self._caller.deadline(self._loop, timeout))
+        answers: list[Any] = []
+        while batch := names[len(answers) : len(answers) + BATCH_NAMES_MAX]:
+            page = query("lock_batch", NAME_SEPARATOR.join(name.encode() for name in batch), optional=True)
+            # A member of 0.10.0 needs a query for each lock.
+            answers += page.value if page.status == OK else [query("lock", name).value for name in batch]
+        return list(zip(names, map(_lock_facts, answers), strict=True))
 
     def leader_info(self, name: str) -> LeaderInfo | None:
         return leader_info_of(self.query("leader", name).value)
@@ -784,6 +780,21 @@ def _check_arguments(arguments: Sequence[Any]) -> None:
     for argument in arguments:
         if isinstance(argument, str) and not is_valid_key_text(argument):
             raise ValueError(f"{argument!r:.100} is longer than {KEY_BYTES_MAX} bytes in UTF-8 or is invalid Unicode")
+
+
+def _lock_facts(answer: Sequence[Any]) -> LockFacts:
+    time, ready, permits, holders, queue, delays, pins, waiting, *cached = answer
+    return LockFacts(
+        time,
+        ready,
+        permits,
+        [HoldRecord(*row) for row in holders],
+        [Waiting(*row) for row in queue],
+        {slot: (not_before, shared, owner) for slot, not_before, shared, owner in delays},
+        waiting - len(queue),
+        tuple(cached),
+        pins if type(pins) is tuple else None,
+    )
 
 
 def _nothing(key: str) -> None:

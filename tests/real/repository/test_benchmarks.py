@@ -264,3 +264,21 @@ def test_the_startup_is_compared_with_an_empty_interpreter() -> None:
     run = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=2 * LONG_WAIT)
     assert run.returncode == 0, run.stderr
     assert len(re.findall(r"\| -?\d+ ms \| \d+ MB \|", run.stdout)) == 3
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="platform: the benchmark reads the CPU time of other processes")
+@pytest.mark.parametrize("names", [["parties"], pytest.param([], marks=pytest.mark.slow)], ids=["one", "all"])
+def test_the_features_are_timed_at_two_sizes(tmp_path: Path, names: list[str]) -> None:
+    (tmp_path / "data").mkdir()
+    brief = ["--factors", "0.01", "0.06", "--effort", "0.01", "--prefix", "größe/a/"]
+    run = subprocess.run(
+        [sys.executable, "-m", "benchmarks.features", *names, *brief],
+        cwd=ROOT,
+        env={**os.environ, "TMPDIR": str(tmp_path / "data")},
+        capture_output=True,
+        text=True,
+        timeout=4 * LONG_WAIT,
+    )
+    assert run.returncode == 0, run.stderr
+    assert re.search(r"\| join( \| [\d,.]+ ms){2} \| [\d.]+x \|\n", run.stdout)
+    assert left_behind(tmp_path) == []

@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import math
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from datetime import timedelta
 from operator import methodcaller
 from typing import Any, TypeVar
 
 from coord._client.moved import moved
-from coord._client.view import UNKNOWN, ConfigReader
+from coord._client.view import UNKNOWN, ConfigReader, GroupView
 from coord._durations import in_seconds
 from coord._features.calls.caller import Caller
 from coord._features.calls.config_writes import check_max_age
@@ -110,16 +110,29 @@ def _attempt(
         deadline = caller.deadline(loop, timeout)
         view.await_data(timeout)
         timeout = round(max(0.0, deadline - loop.clock()), 2)  # rounded for error messages
+    for asks_group in consistencies(caller, subject, linearizable, max_age):
+        found = look(caller.config_as_of(asks_group, timeout, max_age, min_revision))
+    check_moved(view)
+    return found
+
+
+def consistencies(caller: Caller, subject: str | None, linearizable: bool, max_age: _Seconds) -> Iterator[bool]:
+    """Yield `linearizable` for each reader that an attempt must use. The result of the last reader counts."""
+    view = caller.view
     is_sole = view.is_sole_copy
     is_local = not linearizable and _may_use_copy(caller, subject, max_age)
-    found = look(caller.config_as_of(linearizable or not (is_local or is_sole), timeout, max_age, min_revision))
+    outage = caller.running_loop().local.own.outage
+    yield linearizable or not (is_local or is_sole)
     if is_sole and not (is_local or view.is_sole_copy):
-        found = look(caller.config_as_of(True, timeout, max_age, min_revision))  # another member may have answered
+        yield True  # another member may have answered
     if not is_local:
-        loop.local.own.outage.has_failed_read = False
+        outage.has_failed_read = False
+
+
+def check_moved(view: GroupView) -> None:
+    """Raise Moved after a completed move. Blocks only if `view.has_moved`."""
     if view.has_moved and (to := view.destination()):
         raise moved(to)
-    return found
 
 
 def _may_use_copy(caller: Caller, subject: str | None, max_age: _Seconds) -> bool:

@@ -95,8 +95,9 @@ class Applier:
         self.answered_at = process.now
         if self.upload is not None and self.upload.is_done:
             self.upload = None
-        for done in self.doubtful.take_resolved(self.state):
-            process.defer(done, OutcomeUnknown("the denial is outdated"))  # the request is sent again
+        if self.doubtful:
+            for done in self.doubtful.take_resolved(self.state):
+                process.defer(done, OutcomeUnknown("the denial is outdated"))  # the request is sent again
         self.hashes.compare()
 
     def disconnected(self) -> None:

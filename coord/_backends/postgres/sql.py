@@ -12,6 +12,7 @@ from __future__ import annotations
 import base64
 import struct
 from collections.abc import Sequence
+from functools import lru_cache
 from urllib.parse import quote
 
 from coord._backends.postgres.link import (
@@ -53,6 +54,7 @@ def _milliseconds(seconds: float) -> int:
     return int(min(max(1, seconds * _SERVER_SHARE * 1000), 2**31 - 1))
 
 
+@lru_cache(maxsize=16)
 def _timeout(kind: str, seconds: float) -> str:
     return f"SET LOCAL {kind}_timeout = '{_milliseconds(seconds)}ms';"
 
@@ -184,7 +186,7 @@ def response(request: Read | Fetch, results: Sequence[Result]) -> Page | Fetched
     head, intact, known, page = (results[-1][0] or b"").split(b",")
     appended = int(results[0][0] or 0) if request.body else 0
     is_known = known == b"t" if known else None
-    return Page(appended, int(head), intact == b"t", is_known, _rows(base64.b64decode(page)))
+    return Page(appended, int(head), intact == b"t", is_known, _rows(base64.b64decode(page)) if page else [])
 
 
 def _bytes(data: bytes) -> str:

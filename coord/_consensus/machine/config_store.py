@@ -266,8 +266,15 @@ class ConfigStore:
 
     def get(self, key: str) -> KeyRecord | None:
         """Return the record of `key`, or None."""
-        row = self._read(key)
-        return None if row is None else tuple.__new__(KeyRecord, row)
+        while True:
+            version = self._version
+            packed = version[_ROWS].get(key)
+            if self._version is version:
+                break
+        for name, before, _ in version[_WRITES]:
+            if name == key:
+                return None if before is None else tuple.__new__(KeyRecord, before)
+        return None if packed is None else tuple.__new__(KeyRecord, unpack(packed))
 
     def value(self, key: str) -> bytes | None:
         """Return the encoded value of `key`, or None. This is the fast path for plain reads."""
@@ -281,17 +288,6 @@ class ConfigStore:
             if name == key:
                 return None if before is None else before[fields.ROW_VALUE]
         return None if packed is None else packed[_VALUE:]
-
-    def _read(self, key: str) -> Row | None:
-        while True:
-            version = self._version
-            packed = version[_ROWS].get(key)
-            if self._version is version:
-                break
-        for name, before, _ in version[_WRITES]:
-            if name == key:
-                return before
-        return None if packed is None else unpack(packed)
 
     def freeze(self) -> Frozen:
         """Return a point-in-time view. This takes a few microseconds per thousand keys and does not slow the writer."""

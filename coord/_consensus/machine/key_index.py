@@ -35,9 +35,10 @@ def pieces(blocks: Blocks, prefix: str = "") -> Iterator[tuple[str, ...]]:
         yield from blocks
         return
     at = max(0, bisect_right(blocks, prefix, key=_first_of) - 1)
+    start_of = itemgetter(slice(len(prefix)))
     for block in islice(blocks, at, None):
         low = bisect_left(block, prefix)
-        high = bisect_left(block, True, lo=low, key=lambda key: not key.startswith(prefix))
+        high = bisect_right(block, prefix, low, key=start_of)
         if low < high:
             yield block[low:high]
         if high < len(block):

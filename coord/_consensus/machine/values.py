@@ -34,8 +34,8 @@ _PACKER_BYTES = 4096
 #: its slot. The table keeps no value alive, and each caller still gets a new object.
 _SLOT_MASK = 4095
 _checked = array("q", bytes(8 * (_SLOT_MASK + 1)))
-#: Every decoded value of these types is valid.
-_ALWAYS_VALID = frozenset({str, bytes, int, bool, type(None)})
+#: Every decoded value of these types is valid, as is every str.
+_ALWAYS_VALID = frozenset({bytes, int, bool, type(None)})
 
 _ADVICE: dict[type, str] = {
     tuple: "cannot be stored because it would be read back as a list. Use a list.",
@@ -84,7 +84,7 @@ def decode_value(data: bytes) -> Value:
         value: Value = unpackb(data)
     except (ValueError, TypeError, msgpack.UnpackException) as error:
         raise UnstorableValue(f"Cannot decode the stored value: {error}") from error
-    if type(value) in _ALWAYS_VALID:
+    if type(value) is str or type(value) in _ALWAYS_VALID:
         return value
     digest = hash(data)
     if _checked[digest & _SLOT_MASK] == digest:

@@ -32,7 +32,8 @@ class MemberView(LocalView, ConsensusView):
 
     @property
     def is_sole_copy(self) -> bool:
-        core, machine = self.copy.core, self.copy.machine
+        copy = self.copy
+        core, machine = copy.core, copy.machine
         # The membership is the newest in the log, so it lists a new member before that member can commit anything.
         return (
             len(core.membership.members) == 1

@@ -134,6 +134,24 @@ def a_hung_holder_keeps_writing(group):
     require(len(sessions) == 3, "stuck", "a session that opened during the hang did not expire")
 
 
+# -- reads
+
+
+@scenario(a_read_waits_for_a_poll=Edit(Composer, "next_request", "reads = self.reads or ", "reads = "))
+def reads_share_one_query_even_if_it_finds_rows(group):
+    reader, writer = [group.start() for _ in range(2)]
+    group.run(2)
+    send = reader.link.send = mock.Mock(wraps=reader.link.send)
+    for _ in range(20):
+        group.answer(submit(writer, commands.delete, "absent"))  # which notifies no process
+        group.until(lambda: reader.engine._composer.pending is None, 1, "the end of a request")
+        send.reset_mock()
+        started_at = reader.clock()
+        for answers in [reader.read() for _ in range(3)]:
+            group.answer(answers)
+        require(send.call_count == 1 and reader.clock() - started_at < 0.05, "slow read", send.call_count)
+
+
 # -- rejected writes
 
 

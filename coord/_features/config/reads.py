@@ -17,6 +17,7 @@ from coord._client.view import UNKNOWN, ConfigReader, GroupView
 from coord._durations import in_seconds
 from coord._features.calls.caller import Caller
 from coord._features.calls.config_writes import check_max_age
+from coord._features.calls.remote_view import RemoteView
 from coord._features.locks import blocks
 from coord._features.running.enclosing import is_inside_block, is_inside_work
 from coord._process.coordinators.lifecycle import State
@@ -38,9 +39,12 @@ def value(caller: Caller, key: str, max_age: Any = None) -> bytes | None:
         max_age = _plain_age(max_age)
     lifecycle = caller.lifecycle
     if lifecycle.state is _RUNNING and (not lifecycle.is_restartable or caller.pid == os.getpid()):
-        encoded = caller.view.value_from_memory(key, max_age)
-        if encoded is not UNKNOWN:
-            return encoded
+        view = caller.view
+        if type(view) is RemoteView:
+            if (encoded := view.value_from_memory(key, max_age)) is not UNKNOWN:
+                return encoded
+        elif (store := view.copy_in_memory(max_age)) is not None:
+            return store.value(key)
     return read(caller, methodcaller("value", key), key, max_age=max_age)
 
 

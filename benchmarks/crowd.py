@@ -40,14 +40,12 @@ def _use(lock: Any) -> Any:
         return None
 
 
-def _once(here: Any) -> Callable[[], Any]:
-    """Return a job with one period key for each 100 ms, so that the callers both run it and find it done."""
-
+def _job(here: Any, key: str | Callable[[], str]) -> Callable[[], Any]:
     async def in_task() -> None:
         pass
 
     job = in_task if isinstance(here, coord.aio.Coordinator) else lambda: None
-    return here.once("crowd", key=lambda: str(int(10 * time.time())))(job)
+    return here.once("crowd", key=key)(job)
 
 
 #: Each function receives a synchronous or an async coordinator, and returns the call.
@@ -58,7 +56,8 @@ _CALLS: dict[str, Callable[[Any], Callable[[], Any]]] = {
     "increment": lambda here: here.register("crowd").increment,
     "lock": lambda here: lambda: _use(here.lock("crowd")),
     "semaphore": lambda here: lambda: _use(here.lock("crowd-permits", permits=4)),
-    "once": _once,
+    "once": partial(_job, key="only"),
+    "once-new-keys": partial(_job, key=secrets.token_hex),
     "put": lambda here: partial(here.config.put, "crowd", 1),
 }
 

@@ -10,25 +10,29 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable
 from contextlib import suppress
 from contextvars import ContextVar
+from functools import partial
 from typing import Any, TypeVar
 
+from coord._client.loop import Loop
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.calls.steps import ResponseWaiter, Steps, WaitStep, run
 from coord._features.running import lost_terms
+from coord._platform.threads import Waiter
 from coord.errors import Unavailable
 
 T = TypeVar("T")
 
 #: A queue of updates that has not advanced for this many seconds is bypassed, because its first caller may be stuck.
 STALL_SECONDS = 1.0
+#: Seconds between a waiting caller's checks for a stop. They are rare, because a crowd's wake-ups delay the updates.
+_CHECK_SECONDS = 10.0
 
 
 class _Queue:
     def __init__(self, now: float) -> None:
         #: The first caller is updating, and the others wait.
         self.turns: list[Turn] = []
-        #: When the queue last made progress, and when it last did so or dropped a stuck caller.
-        self.progressed_at = self.moved_at = now
+        self.progressed_at = now
         #: A caller has run out of time.
         self.is_overloaded = False
 
@@ -39,8 +43,29 @@ class _Queue:
             first.wake()
 
 
-#: The queues that are not empty, by subject and event loop.
-_QUEUES: CallerVar[dict[Hashable, _Queue]] = CallerVar(dict, per_lifetime=True)
+class _Queues(dict[Hashable, _Queue]):
+    """A coordinator's queues that are not empty, by subject and event loop."""
+
+    _check_at = float("-inf")
+
+    def watch(self, loop: Loop) -> None:
+        """Make the background thread drop stuck callers, for as long as any caller is waiting."""
+        if (now := loop.clock()) >= self._check_at:
+            self._check_at = now + STALL_SECONDS
+            loop.later(STALL_SECONDS, partial(self._drop_stuck, loop, self._check_at))
+
+    def _drop_stuck(self, loop: Loop, due: float) -> None:
+        if due != self._check_at:
+            return  # a later timer has replaced this one
+        self._check_at, now = float("-inf"), loop.clock()
+        for queue in self.copy().values():
+            if len(first := queue.turns[:2]) == 2:
+                self.watch(loop)
+                if queue.progressed_at + STALL_SECONDS <= now:
+                    queue.remove(first[0])
+
+
+_QUEUES = CallerVar(_Queues, per_lifetime=True)
 _current: ContextVar[Turn | None] = ContextVar("coord_update_turn", default=None)
 
 
@@ -78,13 +103,12 @@ class Turn:
                 break
             if now >= self.deadline:
                 raise self._crowded_out()
-            if now - queue.moved_at >= STALL_SECONDS:
-                queue.moved_at = now
-                for stuck in queue.turns[:1]:
-                    queue.remove(stuck)
-                continue
-            until = late_at if now < late_at else self.deadline
-            is_woken = yield WaitStep(waiter, min(STALL_SECONDS, until - now))
+            self._queues.watch(loop)
+            seconds = min(_CHECK_SECONDS, (late_at if now < late_at else self.deadline) - now)
+            if type(waiter) is Waiter:
+                is_woken = lost_terms.wait(loop, waiter, seconds)
+            else:
+                is_woken = yield WaitStep(waiter, seconds)
             now = loop.clock()
             loop.check()
             # In the order of arrival, every caller of an overloaded queue would start just before its deadline, and
@@ -103,7 +127,7 @@ class Turn:
     def report_progress(self) -> None:
         """Show the later callers that the queue is not stuck."""
         if (queue := self._queue) is not None:
-            queue.progressed_at = queue.moved_at = self._loop.clock()
+            queue.progressed_at = self._loop.clock()
 
     def run(self, function: Callable[..., T], /, *arguments: Any, **keywords: Any) -> T:
         """Call `function`. Its updates of the same subject use this turn, instead of waiting for it."""

@@ -51,6 +51,9 @@ _ANSWER_BYTES_MAX = 256 << 20
 _PIECE_BYTES = 64 << 10
 #: On retries, the request timeout grows to at most this multiple of its initial value.
 _TIMEOUT_FACTOR_MAX = 5
+#: From this pass over the servers on, a failed connection counts for all callers for this many seconds. A caller's own
+#: backoff is then at least as long, so a single caller skips no attempt.
+_SHARED_ROUNDS, _SHARED_SECONDS = 5, 0.25
 #: The usual timeout of a login. When a fleet logs in together, each login takes as long as all of them.
 _LOGIN_SECONDS = 20.0
 #: TCP keepalive detects a dead connection within half a minute.
@@ -143,6 +146,9 @@ class Gateway:
         self._open: dict[HTTPConnection, socket.socket | None] = {}
         self._streams: set[HTTPConnection] = set()
         self._closed = ReentrantEvent()
+        #: When a connection to each server last failed, and an event that is set and replaced when an outage ends.
+        self._unreachable_at: dict[tuple[str, int], float] = {}
+        self._recovered = ReentrantEvent()
 
     @property
     def server(self) -> str:
@@ -191,11 +197,14 @@ class Gateway:
         before_send: called just before the first byte is sent. It may raise an exception to abort the request.
         """
         rounds, place = divmod(attempt, len(self.address.servers))
-        if rounds and not place:
-            self.sleep(min(backoff(rounds), deadline - clock()))
+        if rounds:
+            self._await_retry(rounds, 0.0 if place else min(backoff(rounds), deadline - clock()))
         reached, timeout = self.revision, self._timeout * min(1 + rounds, _TIMEOUT_FACTOR_MAX)
         answer = self._exchange_logged_in(path, request, deadline, timeout, before_send)
-        self._failures = {}
+        if self._failures:
+            self._failures = {}
+            recovered, self._recovered = self._recovered, ReentrantEvent()
+            recovered.set()
         if path in ("kv/range", "kv/txn"):
             revision = int(answer["header"].get("revision", 0))
             self.revision = max(self.revision, revision)
@@ -241,6 +250,7 @@ class Gateway:
     def close(self) -> None:
         """Abort all requests in flight. Later requests raise ClosedError. Idempotent."""
         self._closed.set()
+        self._recovered.set()
         for connection in self._open.copy():
             self._interrupt(connection)
         with suppress(IndexError):
@@ -264,6 +274,19 @@ class Gateway:
                 f"The revision of {self.address.shown} has dropped below {self.revision}. The cluster was restored "
                 "from a backup or has lost its data. Start a new client."
             )
+
+    def _await_retry(self, rounds: int, seconds: float) -> None:
+        """Back off for `seconds`. Raises Unavailable if another caller has just failed to connect to the next server.
+
+        In an outage, the waiting callers thus share their attempts, and the first response wakes them all.
+        """
+        recovered = self._recovered
+        if seconds > 0:
+            (recovered if self.all_failed else self._closed).wait(seconds)
+        self._check_open()
+        failed_at = self._unreachable_at.get(self._server, -math.inf)
+        if rounds >= _SHARED_ROUNDS and self.all_failed and clock() < failed_at + _SHARED_SECONDS:
+            raise Unavailable(self.report())
 
     def _fail_over(self, server: tuple[str, int], why: str) -> None:
         self._failures[server] = why
@@ -392,6 +415,7 @@ class Gateway:
             if isinstance(error, ssl.SSLCertVerificationError) and not self.cluster_id and self.all_failed:
                 raise AuthenticationError(f"etcd's certificate is not trusted: {error}. Check ca=.") from error
             if isinstance(error, _BROKEN):
+                self._unreachable_at[server] = clock()
                 raise Unavailable(str(error.__cause__ or error)) from error
             raise
         return connection

@@ -131,13 +131,17 @@ class EngineBase(ABC):
     def _end_parts(self, error: CoordError) -> None:
         """Stop the session, and fail all pending operations other than proposals."""
 
-    def _expire_proposals(self) -> None:
-        """Answer the proposals whose deadline has passed."""
+    def _expire_proposals(self) -> float:
+        """Answer the proposals whose deadline has passed, and return the earliest deadline of the others."""
+        earliest = float("inf")
         for proposal in self.numbering.unanswered():
             if self.now >= proposal.expires_at:
                 answer = WITHDRAWN if proposal.withdraw() else EXPIRED
                 self.numbering.end_unanswered(proposal.sequence)
                 self._answers.append((proposal.done, answer))
+            elif proposal.expires_at < earliest:
+                earliest = proposal.expires_at
+        return earliest
 
     def _answer_and_send(self, send: Callable[[], None]) -> None:
         """Deliver results to callers. If a callback submits more commands, send them in the same loop iteration."""

@@ -19,6 +19,8 @@ _log = Log("coord.session")
 OUTAGE_SECONDS = 4.0
 #: Replaces `OUTAGE_SECONDS` before the first session, while the other members may still be starting.
 _STARTUP_SECONDS = 30.0
+#: Seconds between two checks of a cause that has not changed. Finding the cause may read files and inspect a process.
+_RECHECK_SECONDS = 4.0
 
 
 class OutageMonitor:
@@ -34,6 +36,7 @@ class OutageMonitor:
         self._is_peeking = False
         #: When a check first failed. An outage starts then, so that a pause of this process does not look like one.
         self._since = math.inf
+        self._recheck_at = -math.inf
 
     def __call__(self) -> None:
         loop = self._loop
@@ -55,12 +58,14 @@ class OutageMonitor:
             self._is_peeking = True
             view.peek([ending_key(own.lease.session)], partial(self._on_ending_key, own.lease.session))
         self._since = min(self._since, now)
+        if now - self._since < self._tolerated or (own.outage.has_started and now < self._recheck_at):
+            return
         missed_beat = "the application has missed session.beat(), or its health check fails"
         cause = missed_beat if now >= own.beat_by else view.why_no_answer()
         # The cause changes briefly during a recovery, so a further cause is logged only if two checks in a row find it.
         is_stable = kind_of(cause) == kind_of(self._cause)
-        self._cause = cause
-        if (is_stable or not own.outage.has_started) and now - self._since >= self._tolerated:
+        self._cause, self._recheck_at = cause, (now + _RECHECK_SECONDS if is_stable else now)
+        if is_stable or not own.outage.has_started:
             own.outage.report(loop.name, cause)
 
     def _on_ending_key(self, session: int, records: dict[str, KeyRecord | None]) -> None:

@@ -23,8 +23,8 @@ from coord.transports.socket_paths import restore_directory
 
 _log = Log("coord.net")
 
-#: Connections that may wait until they are accepted.
-_BACKLOG = 128
+#: Connections that may wait until they are accepted. Each worker has two while its member is starting.
+_BACKLOG = 512
 
 
 class SocketFile:

@@ -2,23 +2,30 @@
 
 A helper takes the data directory's lock only after it has imported coord. Until then, every worker finds the lock free,
 and their helpers would compete for the CPU. A worker therefore locks a slot first. The holder of a slot may be paused,
-so the waiting workers get one more slot after each interval.
+so the waiting workers get one more slot after each interval. On Linux, the holder also listens on a socket, so that
+the waiting workers can sleep until it has finished.
 
 Slots only save work. The data directory's lock alone decides which process runs the member.
 """
 
 from __future__ import annotations
 
+import math
 import os
+import socket
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
 from coord._consensus.storage.directory import IDENTITY
 from coord._platform.clock import clock
-from coord._platform.descriptors import Descriptors
+from coord._platform.descriptors import Descriptors, owned_socket
 from coord._platform.file_locks import try_lock
 from coord._platform.files import NO_FOLLOW, remove
 from coord._platform.interrupts import ignoring
+from coord._platform.sockets import AF_UNIX
+from coord._platform.threads import ReentrantEvent
+from coord.transports.address import Target
+from coord.transports.hangup import HAS_ABSTRACT_NAMES, await_hangup
 
 #: Seconds after which a second worker may start a helper.
 _FIRST_INTERVAL_SECONDS = 4.0
@@ -54,10 +61,37 @@ class HelperSlots:
             with ExitStack() as cleanup:
                 if self._lock(number, cleanup):
                     self.end_wait()
+                    self._listen(number, cleanup)
                     yield True
                     return
         self._waiting_since = since
         yield False
+
+    def wait(self, interrupt: ReentrantEvent, timeout: float = math.inf) -> bool:
+        """Sleep until the newest slot is released, a further slot is due, `interrupt` is set or `timeout` passes.
+
+        Return False without sleeping if the last claim did not fail, or if the slot's holder cannot be reached.
+        """
+        if (since := self._waiting_since) is None or not HAS_ABSTRACT_NAMES:
+            return False
+        newest = _slots_after(waited := clock() - since) - 1
+        timeout = min(timeout, _FIRST_INTERVAL_SECONDS + newest * _INTERVAL_SECONDS - waited)
+        with ignoring(OSError):
+            return await_hangup(Target("", AF_UNIX, self._socket_name(newest)), interrupt, timeout=timeout)
+        return False
+
+    def _listen(self, number: int, cleanup: ExitStack) -> None:
+        """Listen for waiting workers until `cleanup` closes. Their connections are never accepted."""
+        if HAS_ABSTRACT_NAMES:
+            with ignoring(OSError):  # the other workers then poll
+                listener = cleanup.enter_context(owned_socket(lambda: socket.socket(AF_UNIX)))
+                listener.bind(self._socket_name(number))
+                listener.listen(socket.SOMAXCONN)
+
+    def _socket_name(self, number: int) -> str:
+        """Return an abstract name, which leaves no file behind. May raise OSError."""
+        status = os.stat(self._directory)
+        return f"\0coord helper {status.st_dev} {status.st_ino} {number}"
 
     def _lock(self, number: int, cleanup: ExitStack) -> bool:
         """Lock a slot until `cleanup` closes. Return False only if another worker holds the slot."""

@@ -14,6 +14,7 @@ from coord._backends import helper_slots, host
 from coord._backends.helper import Helper
 from coord._backends.helper_slots import HelperSlots
 from coord._platform.platforms import HAS_HELPER_PROCESSES
+from coord.transports import hangup
 from support.waiting import MAX_WAIT, until
 
 pytestmark = pytest.mark.skipif(not HAS_HELPER_PROCESSES, reason="this system has no helper processes")
@@ -64,6 +65,20 @@ def test_paused_workers_do_not_prevent_the_start(directory, monkeypatch):
     monkeypatch.setattr(helper_slots, "_FIRST_INTERVAL_SECONDS", 0.05)
     with HelperSlots(directory).claim(), open_worker(directory) as worker:
         worker.config["key"] = 1
+
+
+@pytest.mark.skipif(not hangup.HAS_ABSTRACT_NAMES, reason="platform: needs abstract sockets")
+def test_a_worker_sleeps_until_the_slot_is_released(directory, clock, monkeypatch):
+    sleeps = []
+    watch = hangup.Poller.watch
+    monkeypatch.setattr(helper_slots, "_FIRST_INTERVAL_SECONDS", 2 * MAX_WAIT)
+    monkeypatch.setattr(hangup.Poller, "watch", lambda *arguments: sleeps.append(watch(*arguments)))
+    with ThreadPoolExecutor(1) as pool:
+        with HelperSlots(directory).claim():
+            starting = pool.submit(open_worker, directory, 2 * MAX_WAIT)
+            until(lambda: sleeps, "the wait for the slot")
+        with starting.result(MAX_WAIT) as worker:
+            worker.config["key"] = 1
 
 
 def test_a_timeout_names_the_wait(directory, clock):

@@ -1,4 +1,4 @@
-"""The messages while the worker that runs a host's member is paused."""
+"""The messages, and the wait of the other workers, while the worker that runs a host's member is paused."""
 
 import os
 import re
@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 import coord
+from coord._backends import host
 from coord._backends.control import client
 from coord._backends.control.listener import address_in
 from coord._consensus.storage import holder
@@ -20,6 +21,7 @@ from coord._features.calls import outage_monitor
 from coord._platform.processes import can_inspect_processes, is_paused
 from coord.cli.cluster import status
 from coord.cli.diagnostics.checks import MemberSetup, check_response
+from coord.transports import hangup
 from support.command_line import error_line
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
@@ -97,6 +99,27 @@ def test_workers_name_the_process(remedy, worker, directory, monkeypatch, caplog
         until(lambda: any(advice in line and "cannot use" in line for line in caplog.messages), "the warning")
         worker.send_signal(getattr(signal, remedy))
         assert here.config.get("key", linearizable=True, timeout=MAX_WAIT) == 1
+
+
+@pytest.mark.parametrize("remedy", ["SIGCONT", "SIGKILL", "stop"])
+def test_a_waiting_worker_neither_polls_nor_dials(remedy, worker, directory, monkeypatch):
+    # Without these two fallbacks, only an event can end the wait.
+    monkeypatch.setattr(hangup, "_CHECK_SECONDS", 10 * MAX_WAIT)
+    monkeypatch.setattr(host, "_SILENT_REDIAL_SECONDS", 10 * MAX_WAIT)
+    monkeypatch.setattr("coord._client.remote.member_selector.WELCOME_TIMEOUT", 0.5)
+    options = replace(STEADY, session_ttl=3.0)
+    with coord.open(data_dir=directory, registry=None, mode="thread", options=options, timeout=MAX_WAIT) as here:
+        own, remote = here._backend._host, here._backend._view.remote
+        pause(worker)
+        until(lambda: remote.connection.selector._next_at > remote.now + MAX_WAIT, "the end of the dialling")
+        before = own._fruitless, remote.counters.frames_sent
+        iterations = remote.counters.iterations
+        until(lambda: remote.counters.iterations > iterations + 1, "two wake-ups of the client")
+        assert (own._fruitless, remote.counters.frames_sent) == before
+        if remedy != "stop":
+            worker.send_signal(getattr(signal, remedy))
+            assert here.config.get("key", linearizable=True, timeout=MAX_WAIT) == 1
+    until(lambda: not own._thread.is_alive(), "the end of the host's thread")
 
 
 def test_only_a_verified_holder_is_called_paused(worker, directory):

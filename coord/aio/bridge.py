@@ -173,9 +173,10 @@ class Bridge:
                 await wait_for_withdrawal(work)
             raise
 
-    async def run(self, steps: Steps, timeout: float | None) -> None:
+    async def run(self, steps: Steps, timeout: float | None) -> bool:
         """Run a step generator (see `coord._features.calls.steps`) in this task. It must use `TaskWaiter` objects.
 
+        Returns whether there was a step to wait for.
         Raises Unavailable if no thread can be started for a blocking step within the call's `timeout`. -1 is forever.
         """
         self.callbacks.bind()
@@ -186,11 +187,12 @@ class Bridge:
             return await self.request(lambda timeout: step(), max(0.0, started_at + seconds - clock()))
 
         try:
-            step = next(steps)
+            if (step := next(steps, None)) is None:
+                return False
             while True:
                 step = steps.send(await (call(step) if callable(step) else step.waiter.wait(step.seconds)))
         except StopIteration:
-            return
+            return True
         finally:
             steps.close()
 

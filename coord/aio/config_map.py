@@ -1,31 +1,28 @@
-"""The config map for asyncio. Writes do not use the thread pool, and neither do single-key reads from memory."""
+"""The config map for asyncio. Reads and writes wait in the caller's task, without a thread."""
 
 from __future__ import annotations
 
-import asyncio
-import math
 from collections.abc import Awaitable, Callable, Mapping
 from datetime import timedelta
 from functools import partial
 from operator import attrgetter
-from types import MappingProxyType, TracebackType
+from types import TracebackType
 from typing import Any, overload
 
 from coord._client.proposals import Maker
-from coord._client.view import GroupView
+from coord._client.view import ConfigReader
 from coord._client.watches import Event
 from coord._consensus.machine import commands, fields
 from coord._consensus.machine.replies import OK
 from coord._consensus.machine.values import Value, decode_value
-from coord._consensus.wire.client_messages import QueryResponse
 from coord._durations import in_seconds
 from coord._features.calls import config_writes as writes
 from coord._features.calls import steps
 from coord._features.calls.config_writes import Entry
-from coord._features.calls.local_view import LocalView
-from coord._features.calls.remote_view import RemoteView, record_of
+from coord._features.calls.looks import Look
 from coord._features.config import config_map as maps
-from coord._features.config import reads as sync_reads
+from coord._features.config import listings
+from coord._features.config.own_keys import omitted_under
 from coord._features.config.updating import NO_TTL, NoTtl
 from coord._features.config.watching import WatchOptions, check_retry, open_watch
 from coord._features.signatures import T
@@ -66,12 +63,10 @@ class ConfigMap:
         min_revision: int | None = None,
     ) -> Any:
         """Return the value of `key`, or `default` if the key does not exist."""
-        if not linearizable and (answer := await self._remembered(key, timeout, max_age, min_revision)):
-            return default if answer.value is None else decode_value(answer.value[1])
-        if not linearizable and self._is_in_process(timeout, max_age, min_revision):
-            return self.sync.get(key, default, max_age=None if max_age is None else math.inf)
-        attempt = partial(self._read, partial(self.sync.get, key, default))
-        return await reads.read(self._bridge, attempt, key, linearizable, timeout, max_age, min_revision)
+        encoded = await reads.value(
+            self._bridge, key, linearizable, timeout, max_age, min_revision, always_yields=False
+        )
+        return default if encoded is None else decode_value(encoded)
 
     async def entry(
         self,
@@ -83,14 +78,8 @@ class ConfigMap:
         min_revision: int | None = None,
     ) -> Entry | None:
         """Return the `Entry` of `key`, or None if the key does not exist."""
-        if not linearizable and (answer := await self._remembered(key, timeout, max_age, min_revision)):
-            now = self._bridge.caller.view.group_time()
-            return None if answer.value is None else writes.entry_of(key, record_of(answer.value), now)
-        if not linearizable and self._is_in_process(timeout, max_age, min_revision):
-            return self.sync.entry(key, max_age=None if max_age is None else math.inf)
-        attempt = partial(self._read, partial(self.sync.entry, key))
-        entry: Entry | None = await reads.read(self._bridge, attempt, key, linearizable, timeout, max_age, min_revision)
-        return entry
+        record = await reads.record(self._bridge, key, linearizable, timeout, max_age, min_revision)
+        return None if record is None else writes.entry_of(key, record, self._bridge.caller.view.group_time())
 
     async def entries(
         self,
@@ -101,7 +90,7 @@ class ConfigMap:
         max_age: float | timedelta | None = None,
     ) -> list[Entry]:
         """Return the `Entry` of each key that starts with `prefix`, sorted by key and read at a single revision."""
-        return await self._list(self.sync.entries, prefix, linearizable, timeout, max_age)
+        return await self._list(partial(listings.entries, self._bridge.caller), prefix, linearizable, timeout, max_age)
 
     async def keys(
         self,
@@ -112,7 +101,7 @@ class ConfigMap:
         max_age: float | timedelta | None = None,
     ) -> list[str]:
         """Return the keys that start with `prefix`, in order."""
-        return await self._list(self.sync.keys, prefix, linearizable, timeout, max_age)
+        return await self._list(listings.keys, prefix, linearizable, timeout, max_age)
 
     async def items(
         self,
@@ -123,7 +112,7 @@ class ConfigMap:
         max_age: float | timedelta | None = None,
     ) -> list[tuple[str, Any]]:
         """Return a (key, value) pair for each key that starts with `prefix`, sorted and read at a single revision."""
-        return await self._list(self.sync.items, prefix, linearizable, timeout, max_age)
+        return await self._list(listings.items, prefix, linearizable, timeout, max_age)
 
     async def values(
         self,
@@ -134,16 +123,15 @@ class ConfigMap:
         max_age: float | timedelta | None = None,
     ) -> list[Any]:
         """Return the values of the keys that start with `prefix`, sorted by key and read at a single revision."""
-        return await self._list(self.sync.values, prefix, linearizable, timeout, max_age)
+        return await self._list(_values, prefix, linearizable, timeout, max_age)
 
     async def snapshot(self) -> Mapping[str, Any]:
         """Return an immutable copy of the application's keys at one revision."""
-        return MappingProxyType(dict(await self.items()))
+        return await reads.read(self._bridge, Look(partial(listings.snapshot, omitted_under("")), ""), "")
 
     async def revision(self) -> int:
         """Return the revision of the latest change."""
-        function = partial(sync_reads.read, self._bridge.caller, attrgetter("revision"), "")
-        revision: int = await reads.read_on_thread(self._bridge, function, "")
+        revision: int = await reads.read(self._bridge, Look(attrgetter("revision")), "")
         return revision
 
     def age(self) -> float:
@@ -299,73 +287,19 @@ class ConfigMap:
 
     async def _list(
         self,
-        function: Callable[..., T],
+        listing: Callable[[str, tuple[str, ...], ConfigReader], T],
         prefix: str,
         linearizable: bool,
         timeout: float | timedelta | None,
         max_age: float | timedelta | None,
     ) -> T:
-        function = partial(function, prefix)
-        return await reads.read_on_thread(self._bridge, function, prefix or "", linearizable, timeout, max_age)
-
-    async def _remembered(
-        self, key: str, timeout: float | timedelta | None, max_age: object, min_revision: object
-    ) -> QueryResponse | None:
-        """Return a worker's remembered answer if it is recent enough, or None. Never blocks."""
-        caller = self._bridge.caller
-        if min_revision is not None or caller.is_deferred or type(key) is not str:
-            return None
-        loop = caller.running_loop()
-        if not isinstance(view := caller.view, RemoteView):
-            return None
-        if not (view.is_sole_copy if max_age is None else _is_recent(view, max_age)):
-            return None
-        self._bridge.callbacks.bind()
-        caller.deadline(loop, timeout)  # an invalid timeout must fail even if the read does not wait
-        loop.check()
-        if answer := view.remembered(key):
-            await asyncio.sleep(0)  # a loop that only polls a flag must let other tasks run
-        return answer
-
-    def _is_in_process(self, timeout: float | timedelta | None, max_age: object, min_revision: object) -> bool:
-        """Return whether this process has a copy of its own that is recent enough, so that a read cannot block."""
-        caller = self._bridge.caller
-        if min_revision is not None or not caller.has_started or caller.is_deferred:
-            return False
-        if not isinstance(view := caller.view, LocalView):
-            return False
-        self._bridge.callbacks.bind()
-        if timeout is not None:
-            caller.deadline(caller.running_loop(), timeout)  # an invalid timeout must fail
-        return view.is_sole_copy if max_age is None else _is_recent(view, max_age)
-
-    async def _read(
-        self,
-        read: Callable[..., Any],
-        linearizable: bool,
-        timeout: float | timedelta | None,
-        max_age: float | timedelta | None,
-        min_revision: int | None,
-    ) -> Any:
-        """Make one attempt. A process with a copy of its own confirms it in this task, and others use a thread."""
-        bridge, caller = self._bridge, self._bridge.caller
-        if (linearizable or max_age is None) and min_revision is None and not caller.is_deferred:
-            loop = caller.running_loop()
-            if isinstance(view := caller.view, LocalView) and view.has_data():
-                loop.check()
-                timeout = in_seconds(timeout)
-                started_at = loop.clock()
-                await bridge.run(steps.confirm_reads(caller, loop, timeout, TaskWaiter), timeout)
-                view.copy.freshness.confirm(started_at)
-                return read(max_age=math.inf)
-        function = partial(read, linearizable=linearizable, max_age=max_age, min_revision=min_revision)
-        return await bridge.request(function, timeout)
+        prefix = maps.check_prefix(prefix)
+        look = Look(partial(listing, prefix, omitted_under(prefix)), prefix)
+        return await reads.read(self._bridge, look, prefix, linearizable, timeout, max_age)
 
 
-def _is_recent(view: GroupView, max_age: object) -> bool:
-    """Return whether a read of the local copy meets `max_age` without waiting. An invalid `max_age` does not."""
-    seconds = max_age.total_seconds() if isinstance(max_age, timedelta) else max_age
-    return isinstance(seconds, int | float) and view.age() < seconds and not view.has_moved
+def _values(prefix: str, omitted: tuple[str, ...], reader: ConfigReader) -> list[Any]:
+    return [value for _, value in listings.items(prefix, omitted, reader)]
 
 
 @guesses.only_async_with

@@ -2,51 +2,123 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+import asyncio
 from datetime import timedelta
 from functools import partial
+from operator import methodcaller
 from typing import Any, TypeVar
 
-from coord._features.config.reads import Attempts
+from coord._client.view import UNKNOWN, GroupView
+from coord._consensus.machine.records import KeyRecord
+from coord._features.calls.local_view import LocalView
+from coord._features.calls.looks import Look
+from coord._features.calls.remote_view import RemoteView, record_of
+from coord._features.config import reads
+from coord._platform.event_loops import TaskWaiter
 from coord.aio.bridge import Bridge
-from coord.errors import TooStale, Unavailable
+from coord.errors import CoordError, TooStale, Unavailable
 
 T = TypeVar("T")
 _Seconds = float | timedelta | None
 
+#: The types of `max_age` that a view accepts.
+_PLAIN_AGES = frozenset({type(None), float, int})
+
+
+def _plain_view(
+    bridge: Bridge, linearizable: bool, timeout: _Seconds, max_age: object, min_revision: int | None
+) -> GroupView | None:
+    """Return the view if it may answer a read with these arguments from memory, without further checks."""
+    caller = bridge.caller
+    if linearizable or min_revision is not None or type(max_age) not in _PLAIN_AGES:
+        return None
+    bridge.callbacks.bind()
+    if (loop := caller.loop) is None or caller.is_deferred:
+        return None
+    if timeout is not None:
+        caller.deadline(loop, timeout)  # an invalid timeout must fail even if the read does not wait
+    return caller.view
+
+
+async def value(
+    bridge: Bridge,
+    key: str,
+    linearizable: bool = False,
+    timeout: _Seconds = None,
+    max_age: Any = None,
+    min_revision: int | None = None,
+    always_yields: bool = True,
+) -> bytes | None:
+    """Return the encoded value of `key`. This is `read` without its overhead, for a value from memory.
+
+    always_yields: let other tasks run even if this process has its own copy, which is many times faster to read.
+    """
+    view = _plain_view(bridge, linearizable, timeout, max_age, min_revision)
+    if view is not None and (encoded := view.value_from_memory(key, max_age)) is not UNKNOWN:
+        if always_yields or type(view) is RemoteView:
+            await asyncio.sleep(0)  # a loop that only polls a flag must let other tasks run
+        return encoded
+    return await read(bridge, Look(methodcaller("value", key)), key, linearizable, timeout, max_age, min_revision)
+
+
+async def record(
+    bridge: Bridge, key: str, linearizable: bool, timeout: _Seconds, max_age: Any, min_revision: int | None
+) -> KeyRecord | None:
+    """Return the record of `key`. A read of this process's own copy does not let other tasks run."""
+    view = _plain_view(bridge, linearizable, timeout, max_age, min_revision)
+    if view is not None and (store := view.copy_in_memory(max_age)) is not None:
+        return store.get(key)
+    answer = view.remembered(key) if type(view) is RemoteView and type(key) is str else None
+    if view is not None and answer and view.value_from_memory(key, max_age) is not UNKNOWN:
+        await asyncio.sleep(0)
+        return None if answer.value is None else record_of(answer.value)
+    return await read(bridge, Look(methodcaller("get", key)), key, linearizable, timeout, max_age, min_revision)
+
 
 async def read(
     bridge: Bridge,
-    attempt: Callable[..., Awaitable[T]],
-    subject: str | None,
+    look: Look[T],
+    subject: str,
     linearizable: bool = False,
     timeout: _Seconds = None,
     max_age: _Seconds = None,
     min_revision: int | None = None,
 ) -> T:
-    """Await `attempt` with the keyword arguments of `ConfigMap.get`, until it succeeds or the read has failed.
+    """The async version of `coord._features.config.reads.read`. It lets other tasks run, even if it fails."""
+    try:
+        attempts = reads.Attempts(bridge.caller, subject, linearizable, timeout, max_age, min_revision)
+        while True:
+            try:
+                return await _attempt(bridge, look, subject, **attempts.arguments)
+            except (Unavailable, TooStale) as error:
+                attempts.continue_after(error)
+    except CoordError:
+        await asyncio.sleep(0)
+        raise
 
-    The decisions are made in the task, which has the context of its job or lock, and needs no free thread to fail.
-    """
-    attempts = Attempts(bridge.caller, subject, linearizable, timeout, max_age, min_revision)
-    while True:
-        try:
-            return await attempt(**attempts.arguments)
-        except (Unavailable, TooStale) as error:
-            attempts.continue_after(error)
 
-
-async def read_on_thread(
+async def _attempt(
     bridge: Bridge,
-    function: Callable[..., T],
-    subject: str | None,
-    linearizable: bool = False,
-    timeout: _Seconds = None,
-    max_age: _Seconds = None,
+    look: Look[T],
+    subject: str,
+    linearizable: bool,
+    timeout: _Seconds,
+    max_age: _Seconds,
+    min_revision: int | None,
 ) -> T:
-    """Like `read`, for a synchronous function that takes `linearizable`, `timeout` and `max_age`."""
-
-    async def attempt(timeout: _Seconds, min_revision: None, **arguments: Any) -> T:
-        return await bridge.request(partial(function, **arguments), timeout)
-
-    return await read(bridge, attempt, subject, linearizable, timeout, max_age)
+    caller = bridge.caller
+    view = caller.view if caller.has_started and not caller.is_deferred else None
+    if not isinstance(view, LocalView | RemoteView) or not view.has_data():
+        # A start blocks, and so do the wait for the first data and each request to etcd.
+        read = partial(reads.read, caller, look.function, subject, linearizable)
+        return await bridge.request(partial(read, max_age=max_age, min_revision=min_revision), timeout)
+    timeout, max_age = caller.check_read(timeout, max_age, min_revision)
+    has_waited = False
+    for asks_group in reads.consistencies(caller, subject, linearizable, max_age):
+        steps = view.look_in_task(look, TaskWaiter, asks_group, timeout, max_age, min_revision)
+        has_waited |= await bridge.run(steps, timeout)
+    if view.has_moved:
+        await bridge.query(reads.check_moved, view)
+    elif not has_waited:
+        await asyncio.sleep(0)
+    return look.found

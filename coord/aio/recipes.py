@@ -8,10 +8,11 @@ from datetime import timedelta
 from functools import partial
 from typing import Any
 
+from coord._features.calls.looks import Look
 from coord._features.recipes import barrier, counter, party
 from coord._features.usage import guesses
+from coord.aio import reads
 from coord.aio.bridge import Bridge
-from coord.aio.reads import read_on_thread
 from coord.aio.subscription import AsyncFeed, Subscription
 from coord.aio.turns import own_turn
 from coord.errors import CoordError, OutcomeUnknown
@@ -52,7 +53,8 @@ class Party:
     ) -> dict[str, Any]:
         """Return a dict that maps each party member's name to its value, read at a single revision."""
         prefix = party.prefix_of(self.name)
-        return await read_on_thread(self._bridge, self.sync.members, prefix, linearizable, timeout, max_age)
+        look = Look(partial(party.members_in, prefix), prefix)
+        return await reads.read(self._bridge, look, prefix, linearizable, timeout, max_age)
 
     def watch(
         self, callback: Callable[[dict[str, Any]], object], *, max_age: float | timedelta | None = None
@@ -150,12 +152,12 @@ class Counter:
 
     async def value(self) -> int:
         """Return the current value."""
-        return await read_on_thread(self._bridge, partial(counter.read, self.sync), counter.key_of(self.name))
+        return counter.decoded(self.sync, await reads.value(self._bridge, counter.key_of(self.name)))
 
     async def get(self, *, timeout: float | timedelta | None = None, max_age: float | timedelta | None = None) -> int:
         """Return the current value, or one that is at most `max_age` seconds old."""
-        read = partial(counter.read, self.sync)
-        return await read_on_thread(self._bridge, read, counter.key_of(self.name), max_age is None, timeout, max_age)
+        encoded = await reads.value(self._bridge, counter.key_of(self.name), max_age is None, timeout, max_age)
+        return counter.decoded(self.sync, encoded)
 
     async def add(self, n: int = 1, *, timeout: float | timedelta | None = None) -> int:
         """Add `n` atomically, and return the sum. A cancelled call may still take effect."""

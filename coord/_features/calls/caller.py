@@ -423,14 +423,21 @@ class Caller:
         is_default = not linearizable and timeout is None and max_age is None and min_revision is None
         if is_default and not self.lifecycle.start_pending:
             return self.config()
+        timeout, max_age = self.check_read(timeout, max_age, min_revision)
+        return self.view.config_as_of(linearizable, timeout, max_age, min_revision)
+
+    def check_read(
+        self, timeout: float | timedelta | None, max_age: float | timedelta | None, min_revision: int | None
+    ) -> tuple[float | None, float | None]:
+        """Await the start, and validate the arguments of a read. Return the timeout and `max_age` in seconds."""
         timeout, loop = self.await_start(timeout), self.running_loop()
-        self.deadline(loop, timeout)
+        self._seconds(timeout)
         loop.check()
         if max_age is not None:
             check_max_age(max_age := in_seconds(max_age, "max_age"))
         if min_revision is not None:
             check_revision(min_revision)
-        return self.view.config_as_of(linearizable, timeout, max_age, min_revision)
+        return timeout, max_age
 
     def propose(self, maker: Maker, arguments: tuple[Any, ...], timeout: float | timedelta | None) -> Any:
         """Send a command and return the state machine's reply.

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from coord._client.view import (
     UNKNOWN,
@@ -28,7 +28,9 @@ from coord._client.watches import Event, Watch
 from coord._consensus.machine.commands import HANDED_OVER
 from coord._consensus.machine.history import InitialEvents
 from coord._consensus.machine.records import PUT, KeyChange, KeyRecord
+from coord._features.calls import steps
 from coord._features.calls.caller import Caller
+from coord._features.calls.looks import Look, is_long
 from coord._features.running import lost_terms
 from coord._logs.logs import Log
 from coord._logs.warn_once import WarnOnce
@@ -79,35 +81,66 @@ class LocalView(ABC):
     def config_as_of(
         self, linearizable: bool, timeout: float | None, max_age: float | None, min_revision: int | None
     ) -> ConfigReader:
-        caller, loop = self._caller, self._loop
-        deadline = caller.deadline(loop, timeout)
+        deadline = self._caller.deadline(self._loop, timeout)
+        if linearizable or max_age is not None or min_revision is not None:
+            steps.run(self._catch_up_steps(self._loop.waiter, linearizable, timeout, max_age, min_revision, deadline))
+        return self._first_copy(deadline) if self._loaded is None else self._loaded
+
+    def look_in_task(
+        self,
+        look: Look[Any],
+        new_waiter: Callable[[], steps.ResponseWaiter],
+        linearizable: bool,
+        timeout: float | None,
+        max_age: float | None,
+        min_revision: int | None,
+    ) -> steps.Steps:
+        """Apply `look` to the result of `config_as_of`, as steps of a task. The copy must have data."""
+        deadline = self._caller.deadline(self._loop, timeout)
+        yield from self._catch_up_steps(new_waiter, linearizable, timeout, max_age, min_revision, deadline)
+        if self._loaded is None and self.is_ready():
+            self._first_copy(deadline)  # which has nothing to wait for
+        elif self._loaded is None:
+            yield partial(self._first_copy, deadline)
+        if is_long(look, store := self.copy.machine.store):
+            yield partial(look, store)
+        else:
+            look(store)
+
+    def _catch_up_steps(
+        self,
+        new_waiter: Callable[[], steps.ResponseWaiter],
+        linearizable: bool,
+        timeout: float | None,
+        max_age: float | None,
+        min_revision: int | None,
+        deadline: float,
+    ) -> steps.Steps:
+        """Wait until the copy meets the arguments of `ConfigMap.get`."""
         if linearizable:
-            self._confirm(timeout)
-        if min_revision is not None:
-            machine = self.copy.machine
-            if machine.applied_index < min_revision and not lost_terms.when(
-                loop, lambda: machine.applied_index >= min_revision or None, deadline
-            ):
+            yield from self._confirm(timeout, new_waiter)
+        if min_revision is not None and (machine := self.copy.machine).applied_index < min_revision:
+            wait = partial(lost_terms.when, self._loop, lambda: machine.applied_index >= min_revision or None, deadline)
+            if not (yield wait):
                 raise Unavailable(
                     f"Timed out waiting for revision {min_revision}. The local copy is at revision "
                     f"{machine.applied_index}."
                 )
         if max_age is not None and not linearizable and self.age() > max_age:
             self._await_data(deadline)
-            self._refresh(max_age, deadline)
-        return self._first_copy(deadline) if self._loaded is None else self._loaded
+            yield from self._refresh(max_age, deadline, new_waiter)
 
-    def _confirm(self, timeout: float | None) -> None:
+    def _confirm(self, timeout: float | None, new_waiter: Callable[[], steps.ResponseWaiter]) -> steps.Steps:
         """Wait until the copy includes every write that was committed before this call."""
         started_at = self._loop.clock()
-        self._caller.confirm_reads(timeout)
+        yield from steps.confirm_reads(self._caller, self._loop, timeout, new_waiter)
         self.copy.freshness.confirm(started_at)
 
-    def _refresh(self, max_age: float, deadline: float) -> None:
+    def _refresh(self, max_age: float, deadline: float, new_waiter: Callable[[], steps.ResponseWaiter]) -> steps.Steps:
         """Ask the leader to confirm the local copy, or raise TooStale. Waits at most `max_age` seconds."""
         if self.copy.can_send:
             with suppress(Unavailable):
-                self._confirm(max(0.0, min(max_age, deadline - self._loop.clock())))
+                yield from self._confirm(max(0.0, min(max_age, deadline - self._loop.clock())), new_waiter)
                 return
         raise too_stale(self.age(), max_age)
 

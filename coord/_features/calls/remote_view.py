@@ -15,7 +15,7 @@ import json
 import math
 import os
 import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Generator, Sequence
 from contextlib import suppress
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
@@ -64,10 +64,12 @@ from coord._consensus.wire.client_messages import (
     WatchPosition,
 )
 from coord._consensus.wire.frame import may_be_same_group
+from coord._features.calls import steps
 from coord._features.calls.caller import Caller
 from coord._features.calls.diagnosis import Diagnosis
-from coord._features.calls.inline_caller import inline_call, inline_write
+from coord._features.calls.inline_caller import call_in_task, inline_call, inline_write
 from coord._features.calls.local_reads import LocalReads
+from coord._features.calls.looks import Look, is_long
 from coord._features.running import lost_terms
 from coord._logs.logs import Log
 from coord._member.membership_requests import FORCE, LEARNER
@@ -88,6 +90,7 @@ from coord.errors import (
 
 if TYPE_CHECKING:
     from coord._client.loop import Loop
+    from coord._platform.event_loops import TaskWaiter
 
 T = TypeVar("T")
 
@@ -163,6 +166,63 @@ class RemoteView(ConsensusView):
         once: never resend the request. Raises OutcomeUnknown if it was sent but got no response.
         optional: return an answer of None, instead of raising, if the member does not support the query.
         """
+        loop = self._loop
+        query = self._new_query(query_name, arguments, timeout, deadline, linearizable, min_index, once)
+        waiter = loop.waiter()
+        query.done = waiter.done
+        if (answer := inline_call(loop, query, query.expires_at)) is None:
+            loop.post(partial(self.remote.queries.add, query))
+            try:
+                lost_terms.wait(loop, waiter, query.expires_at - loop.clock())
+            finally:
+                query.abandoned = True
+            answer = waiter.answer
+        return self._checked(query, answer, timeout, optional)
+
+    def query_steps(
+        self,
+        new_waiter: Callable[[], TaskWaiter] | None,
+        query_name: str,
+        *arguments: Any,
+        timeout: float | None = None,
+        deadline: float | None = None,
+        linearizable: bool = False,
+        min_index: int = 0,
+    ) -> Generator[Any, Any, QueryResponse]:
+        """Like `query`, as steps. A thread passes None for `new_waiter`, and waits without yielding."""
+        if new_waiter is None:
+            return self.query(
+                query_name,
+                *arguments,
+                timeout=timeout,
+                deadline=deadline,
+                linearizable=linearizable,
+                min_index=min_index,
+            )
+        loop = self._loop
+        query = self._new_query(query_name, arguments, timeout, deadline, linearizable, min_index, False)
+        waiter = new_waiter()
+        query.done = waiter.done
+        if (answer := (yield from call_in_task(loop, self.remote, query, waiter, query.expires_at))) is None:
+            loop.post(partial(self.remote.queries.add, query))
+            try:
+                yield steps.WaitStep(waiter, query.expires_at - loop.clock())
+            finally:
+                query.abandoned = True
+            answer = waiter.answer
+        return self._checked(query, answer, timeout, False)
+
+    def _new_query(
+        self,
+        query_name: str,
+        arguments: tuple[Any, ...],
+        timeout: float | None,
+        deadline: float | None,
+        linearizable: bool,
+        min_index: int,
+        once: bool,
+    ) -> Query:
+        """Check that a query can be sent, and return it. The caller must set its `done`."""
         caller, loop = self._caller, self._loop
         if os.getpid() != caller.pid:
             caller.running_loop()  # raises ForkedError
@@ -176,25 +236,21 @@ class RemoteView(ConsensusView):
                 f"The request was refused and had no effect. This process has {len(remote.queries)} pending queries, "
                 f"and the limit is max_pending={caller.options.max_pending}. Retry later."
             )
-        waiter = loop.waiter()
-        query = Query(
+        min_index = max(min_index, remote.seen.value)
+        return Query(
             query_name,
             arguments,
-            waiter.done,
+            _nothing,
             linearizable=linearizable,
-            min_index=max(min_index, remote.seen.value),
+            min_index=min_index,
             expires_at=deadline,
             once=once,
         )
-        if (answer := inline_call(loop, query, deadline)) is None:
-            loop.post(partial(remote.queries.add, query))
-            try:
-                lost_terms.wait(loop, waiter, deadline - loop.clock())
-            finally:
-                query.abandoned = True
-            answer = waiter.answer
+
+    def _checked(self, query: Query, answer: object, timeout: float | None, optional: bool) -> QueryResponse:
+        """Return the answer to `query`, or raise the error that it stands for. None stands for a timeout."""
         if answer is None or (isinstance(answer, QueryResponse) and answer.status == LATE):
-            raise caller.no_answer(not once or query.sent is None, timeout)
+            raise self._caller.no_answer(not query.once or query.sent is None, timeout)
         if isinstance(answer, CoordError):
             raise copy_error(answer)
         assert isinstance(answer, QueryResponse)
@@ -202,7 +258,7 @@ class RemoteView(ConsensusView):
             raise not_allowed(answer.value)
         if answer.status not in (OK, COMPACTED, NOT_LEADER, REFUSED) and not optional:
             raise Unsupported(
-                f"Member {remote.connection.member_name!r} cannot answer the {query_name!r} query (status: "
+                f"Member {self._connection.member_name!r} cannot answer the {query.arguments[0]!r} query (status: "
                 f"{answer.status}), because it runs an older release than this client."
             )
         return answer
@@ -225,12 +281,25 @@ class RemoteView(ConsensusView):
     def config_as_of(
         self, linearizable: bool, timeout: float | None, max_age: float | None, min_revision: int | None
     ) -> ConfigReader:
-        min_index = min_revision or 0
+        reader = RemoteReader(self, timeout, linearizable=linearizable, min_index=min_revision or 0)
         if max_age is not None and not linearizable and self.age() > max_age:
-            deadline = self._caller.deadline(self._loop, timeout)
-            min_index = max(min_index, self._fresh_revision(max_age, timeout, deadline))
-            timeout = max(0.0, deadline - self._loop.clock())
-        return RemoteReader(self, timeout, linearizable=linearizable, min_index=min_index)
+            steps.run(reader.refresh(max_age, None))
+        return reader
+
+    def look_in_task(
+        self,
+        look: Look[T],
+        new_waiter: Callable[[], TaskWaiter],
+        linearizable: bool,
+        timeout: float | None,
+        max_age: float | None,
+        min_revision: int | None,
+    ) -> steps.Steps:
+        """Apply `look` to the result of `config_as_of`, as steps of a task."""
+        reader = _TaskReader(self, timeout, linearizable=linearizable, min_index=min_revision or 0)
+        if max_age is not None and not linearizable and self.age() > max_age:
+            yield from reader.refresh(max_age, new_waiter)
+        yield from reader.apply(look, new_waiter)
 
     @property
     def is_sole_copy(self) -> bool:
@@ -281,7 +350,9 @@ class RemoteView(ConsensusView):
     def destination(self) -> str:
         return str(self.query("destination").value)
 
-    def _fresh_revision(self, max_age: float, timeout: float | None, deadline: float) -> int:
+    def fresh_revision(
+        self, max_age: float, timeout: float | None, deadline: float, new_waiter: Callable[[], TaskWaiter] | None
+    ) -> Generator[Any, Any, int]:
         """Return a revision that includes every write older than `max_age` seconds.
 
         If the attached member's copy may be older, wait up to `max_age` seconds for the leader to confirm it, then
@@ -289,12 +360,14 @@ class RemoteView(ConsensusView):
         """
         loop = self._loop
         started_at = loop.clock()
-        revision, nanoseconds = self.query("revision", timeout=timeout, deadline=deadline).value
+        answer = yield from self.query_steps(new_waiter, "revision", timeout=timeout, deadline=deadline)
+        revision, nanoseconds = answer.value
         age = nanoseconds / NANOSECONDS if nanoseconds < NEVER else math.inf
         if age > max_age and self.leader() is not None:
             with suppress(Unavailable):
                 deadline = min(deadline, loop.clock() + max_age)
-                revision, age = self.query("revision", deadline=deadline, linearizable=True).value[0], 0.0
+                answer = yield from self.query_steps(new_waiter, "revision", deadline=deadline, linearizable=True)
+                revision, age = answer.value[0], 0.0
         if age > max_age:
             raise too_stale(age, max_age)
         loop.post(partial(self.remote.connection.confirm, revision, started_at - age))
@@ -626,6 +699,15 @@ class RemoteReader:
         self._min_index = min_index
         self._is_plain = not linearizable and not min_index
 
+    def refresh(self, max_age: float, new_waiter: Callable[[], TaskWaiter] | None) -> steps.Steps:
+        """Make the reads include every write that is older than `max_age` seconds, or raise TooStale."""
+        view = self._view
+        deadline = view._caller.deadline(view._loop, self._timeout)
+        revision = yield from view.fresh_revision(max_age, self._timeout, deadline, new_waiter)
+        self._timeout = max(0.0, deadline - view._loop.clock())
+        self._min_index = max(self._min_index, revision)
+        self._is_plain = not self._min_index
+
     @property
     def revision(self) -> int:
         revision = int(self._query("revision").value[0])
@@ -745,6 +827,63 @@ class RemoteReader:
         )
 
 
+class _Unanswered(Exception):
+    """Raised by a `_TaskReader` instead of waiting. The arguments are the query's name and its arguments."""
+
+
+class _TaskReader(RemoteReader):
+    """Lets a task use the methods of `RemoteReader`, which would block.
+
+    A method that needs a query raises `_Unanswered`. The task awaits the answer, and calls the method again.
+    """
+
+    #: The answer to the next query.
+    _answer: QueryResponse | None = None
+    _is_on_thread = False
+
+    def apply(self, look: Look[T], new_waiter: Callable[[], TaskWaiter]) -> steps.Steps:
+        mirror = None if look.prefix is None else self._cached(look.prefix)
+        if mirror is None or not is_long(look, mirror.copy):
+            try:
+                look(self)
+                return
+            except _Unanswered as unanswered:
+                name, arguments = unanswered.args
+            answer = self._answer = yield from self._ask(name, arguments, new_waiter)
+            if name != "range" or (answer.status == OK and not answer.value[1]):  # which counts the keys of later pages
+                look(self)
+                return
+        self._is_on_thread = True
+        yield partial(look, self)
+
+    def _ask(
+        self, name: str, arguments: tuple[Any, ...], new_waiter: Callable[[], TaskWaiter]
+    ) -> Generator[Any, Any, QueryResponse]:
+        view, remember = self._view, None
+        if self._is_plain and name != "revision":
+            name, remember = view.local_reads.track(name, arguments[0], arguments[1:])
+        answer = yield from view.query_steps(
+            new_waiter,
+            name,
+            *arguments,
+            timeout=self._timeout,
+            linearizable=self._linearizable,
+            min_index=self._min_index,
+        )
+        return answer if remember is None else remember(answer)
+
+    def _read(self, query_name: str, *arguments: Any) -> QueryResponse:
+        if self._is_plain and not self._answer and (answer := self._view.local_reads.find(arguments[0], arguments[1:])):
+            return answer
+        return self._query(query_name, *arguments)
+
+    def _query(self, query_name: str, *arguments: Any, optional: bool = False) -> QueryResponse:
+        answer, self._answer = self._answer, None
+        if answer is None and not self._is_on_thread:
+            raise _Unanswered(query_name, arguments)
+        return answer or super()._query(query_name, *arguments, optional=optional)
+
+
 class _RemoteFollowing:
     """A client's cached copy of the keys that a recipe watches. Used only on the loop's thread."""
 
@@ -797,7 +936,7 @@ def _lock_facts(answer: Sequence[Any]) -> LockFacts:
     )
 
 
-def _nothing(key: str) -> None:
+def _nothing(argument: object) -> None:
     return None
 
 

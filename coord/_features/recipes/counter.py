@@ -5,6 +5,7 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import Any
 
+from coord._consensus.machine.values import decode_value
 from coord._features.calls.caller import Caller, HasCaller, caller_of
 from coord._features.config.config_map import ConfigMap
 from coord._features.usage.arguments import NAME_BYTES_MAX, check_name
@@ -17,9 +18,9 @@ def key_of(name: str) -> str:
     return f"coord/counter/{name}"
 
 
-def read(counter: Counter, **consistency: Any) -> int:
-    """Return the counter's value. `consistency` has keyword arguments of `ConfigMap.get`."""
-    return counter._checked(counter._config.get(counter._key, counter.default, **consistency))
+def decoded(counter: Counter, encoded: bytes | None) -> int:
+    """Return the counter's value, given the encoded value of its key."""
+    return counter.default if encoded is None else counter._checked(decode_value(encoded))
 
 
 class Counter:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from datetime import timedelta
+from functools import partial
 from operator import methodcaller
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, unquote
@@ -236,9 +237,8 @@ class Party:
 
         See `ConfigMap.get` for the arguments.
         """
-        look = methodcaller("range", self._prefix)
-        _, rows = reads.read(self._caller, look, self._prefix, linearizable, timeout, max_age)
-        return {member: decode_value(value) for member, value in self._present(rows)}
+        look = partial(members_in, self._prefix)
+        return reads.read(self._caller, look, self._prefix, linearizable, timeout, max_age)
 
     def __contains__(self, member: object) -> bool:
         if not isinstance(member, str):
@@ -273,7 +273,7 @@ class Party:
             if event.revision <= read_at:
                 return
             revision, rows = self._caller.view.config.range(self._prefix)
-            present = self._present(rows)
+            present = _present(self._prefix, rows)
             try:
                 if reported != present:
                     check_ignored(callback({member: decode_value(value) for member, value in present}), "party.watch")
@@ -317,8 +317,14 @@ class Party:
         membership = _MEMBERSHIPS.get(self._caller).get(self._key())
         return membership if membership is not None and self in membership.claims else None
 
-    def _present(self, rows: list[tuple[str, KeyRecord]]) -> list[tuple[str, bytes]]:
-        parts = [(key[len(self._prefix) :], record) for key, record in rows]
-        # A key with a slash belongs to another party whose name starts with this party's name. A key without a session
-        # was written manually.
-        return sorted((unquote(part), record.value) for part, record in parts if "/" not in part and record.session)
+
+def members_in(prefix: str, reader: ConfigReader) -> dict[str, Any]:
+    """Return the result of `Party.members` for the party whose keys start with `prefix`."""
+    return {member: decode_value(value) for member, value in _present(prefix, reader.range(prefix)[1])}
+
+
+def _present(prefix: str, rows: list[tuple[str, KeyRecord]]) -> list[tuple[str, bytes]]:
+    parts = [(key[len(prefix) :], record) for key, record in rows]
+    # A key with a slash belongs to another party whose name starts with this party's name. A key without a session was
+    # written manually.
+    return sorted((unquote(part), record.value) for part, record in parts if "/" not in part and record.session)

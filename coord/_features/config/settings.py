@@ -1,17 +1,17 @@
-"""Defines which config keys are settings, and reads and writes only those."""
+"""Defines which config keys are settings, and reads only those.
+
+Commands such as `coord get` import this module, and start twice as fast if it does not import the client.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import NamedTuple, Protocol, runtime_checkable
+from typing import TYPE_CHECKING, NamedTuple, Protocol, runtime_checkable
 
-from coord._client.view import ConfigReader
-from coord._consensus.machine.records import KeyRecord
-from coord._consensus.machine.values import decode_value
-from coord._features.calls.caller import Caller
-from coord._features.config.config_map import ConfigMap
 from coord._features.config.own_keys import OWN_PREFIX
-from coord.errors import Conflict
+
+if TYPE_CHECKING:
+    from coord._client.view import ConfigReader
+    from coord._consensus.machine.records import KeyRecord
 
 
 class Setting(NamedTuple):
@@ -43,18 +43,3 @@ def read_settings(reader: ConfigReader, prefix: str) -> list[Setting]:
         for key, record in records
         if is_setting(key)
     ]
-
-
-def write_settings(caller: Caller, changes: Sequence[Setting], timeout: float) -> None:
-    """Apply `changes` atomically. Raises Conflict if a key has another revision, or is not a setting."""
-    reader = caller.config_as_of(True, timeout)
-    with ConfigMap(caller).transaction(timeout=timeout) as transaction:
-        for key, value, revision in changes:
-            # `renew` adds a TTL without a new revision. A transaction cannot compare TTLs, so check as late as we can.
-            if not is_setting(key, reader.get(key) if revision else None):
-                raise Conflict(f"{key!r} is ephemeral, has a TTL or belongs to coord", key=key)
-            transaction.require_revision(key, revision)
-            if value is None:
-                transaction.delete(key)
-            else:
-                transaction.put(key, decode_value(value))

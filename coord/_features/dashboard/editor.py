@@ -15,7 +15,8 @@ from coord._consensus.machine.values import Value, decode_value, encode_value
 from coord._features.calls.caller import Caller
 from coord._features.config.json_values import read_value, to_json, type_name
 from coord._features.config.own_keys import OWN_PREFIX
-from coord._features.config.settings import Setting, is_setting, read_settings, write_settings
+from coord._features.config.settings import Setting, is_setting, read_settings
+from coord._features.config.settings_writes import write_settings
 from coord.errors import Conflict
 
 #: A read or a write waits this many seconds for the group.

@@ -7,13 +7,6 @@ import pytest
 
 from support.waiting import MAX_WAIT
 
-PROGRAM = """
-import sys
-from coord.cli.commands import build_parser
-build_parser(sys.argv[1])
-print(*sys.modules)
-"""
-
 
 @pytest.mark.parametrize(
     ("command", "unused"),
@@ -25,5 +18,6 @@ print(*sys.modules)
     ],
 )
 def test_a_command_does_not_import(command, unused):
-    loaded = subprocess.check_output([sys.executable, "-c", PROGRAM, command], text=True, timeout=MAX_WAIT)
-    assert unused not in loaded.split()
+    arguments = [sys.executable, "-X", "importtime", "-m", "coord", command, "--help"]
+    loaded = subprocess.run(arguments, capture_output=True, text=True, check=True, timeout=MAX_WAIT).stderr.split()
+    assert "coord.cli.commands" in loaded and unused not in loaded

@@ -15,6 +15,7 @@ from coord._consensus.machine.config_store import ConfigStore
 from coord._consensus.machine.records import changes_of
 from coord._features.calls.caller import Caller
 from coord._features.calls.local_view import LocalView
+from coord._member import queries
 from coord.errors import Compacted, CoordError, IdentityError
 
 
@@ -79,7 +80,8 @@ class PostgresView(LocalView):
         copy.watches.add(watch)
 
     def lock(self, name: str, timeout: float | None = None) -> LockFacts:
-        return super().lock(name, self._catch_up(timeout))
+        facts: LockFacts = self._loop.inspect(lambda: queries.lock(self.copy, name), self._catch_up(timeout))
+        return facts
 
     def lock_names(self, prefix: str) -> list[str]:
         self._catch_up(None)

@@ -1,6 +1,7 @@
 """A client's queries about locks take one request on the caller's thread, and never overtake its lock updates."""
 
 import sys
+import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -71,6 +72,26 @@ def test_an_answer_waits_for_an_earlier_lock_update(three, client, monkeypatch):
             until(lambda: loop.has_posted_calls, "the query to wait for the background thread")
         assert locked.result(MAX_WAIT)
         second.result(MAX_WAIT).release()
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_a_read_on_the_callers_thread_is_repeated_if_an_iteration_overlaps_it(client, fails):
+    loop, caller = client._caller.running_loop(), threading.get_ident()
+    until(lambda: loop.inspect(threading.get_ident, MAX_WAIT) == caller, "a read on this thread")
+    overlapped = []
+
+    def read():
+        if threading.get_ident() == caller:
+            overlapped.append(loop.call(threading.get_ident, MAX_WAIT))
+            if fails:
+                raise RuntimeError("dictionary changed size during iteration")
+        return threading.get_ident()
+
+    def is_repeated():
+        assert loop.inspect(read, MAX_WAIT) != caller
+        return overlapped
+
+    until(is_repeated, "an overlap")
 
 
 @pytest.mark.parametrize("is_old_member", [False, True])

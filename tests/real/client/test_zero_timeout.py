@@ -32,7 +32,7 @@ TRANSACTION = "5f3a9c0e12b7d481-17-3"
 @pytest.fixture(autouse=True)
 def slow_machine(monkeypatch: pytest.MonkeyPatch) -> None:
     """Keep a stalled test machine from being reported, correctly, as a starved thread."""
-    for module in ("engine.conditions", "engine.loop", "calls.caller", "aio.bridge"):
+    for module in ("_client.conditions", "_client.loop", "_features.calls.caller", "aio.bridge"):
         monkeypatch.setattr(f"coord.{module}.RESPONSE_SECONDS", MAX_WAIT)
 
 

@@ -76,6 +76,12 @@ FOLLOWER_READS = [
         scenario=scenarios.a_response_covers_only_earlier_reads,
     ),
     mutant(
+        "a read joins a request that was already sent",
+        _ORIGIN,
+        (ForwardedReads, "next_request", "self.number += 1", "self.number += not self._requested"),
+        scenario=scenarios.a_response_covers_only_earlier_reads,
+    ),
+    mutant(
         "a damaged member requests a read index",
         _ORIGIN,
         (Core, "_may_send", " | ReadRequest", ""),

@@ -131,13 +131,17 @@ def only_host(caller: Caller) -> str | None:
     In a larger group, members keep running and TTLs are reliable, whereas a single machine's clock may be wrong.
     """
     host = caller.view.local_member()
-    return host if host is not None and len(caller.status().members) == 1 else None
+    return host if host is not None and (caller.view.is_sole_copy or len(caller.status().members) == 1) else None
 
 
 def _list(caller: Caller, period: Period, *, whole: bool) -> _JobEntries:
     """Return all records of the job, or a sample. The caller holds the job's lock, and so delays other calls."""
+    config = caller.config()
+    prefix = f"{RECORDS}{period.name}/"
+    rows = config.range(prefix)[1] if whole else select_records(config, prefix, SAMPLE)
+    delays = config.range(f"{RETRY_DELAYS}{period.name}/")[1]
     # A client that has just started does not know the cluster time yet, but the answer about a lock includes it.
-    cluster_time = caller.view.lock(job_lock(period.name)).time
+    cluster_time = caller.view.lock(job_lock(period.name)).time if rows or delays else 0
 
     def entries(prefix: str, rows: list[tuple[str, KeyRecord]]) -> dict[str, Entry]:
         found = {}
@@ -147,12 +151,9 @@ def _list(caller: Caller, period: Period, *, whole: bool) -> _JobEntries:
                 found[path] = entry_of(key, stored, cluster_time)
         return found
 
-    config = caller.config()
-    prefix = f"{RECORDS}{period.name}/"
-    rows = config.range(prefix)[1] if whole else select_records(config, prefix, SAMPLE)
     return _JobEntries(
         sorted(entries(RECORDS, rows).values(), key=lambda entry: entry.revision),
-        entries(RETRY_DELAYS, config.range(f"{RETRY_DELAYS}{period.name}/")[1]),
+        entries(RETRY_DELAYS, delays),
         is_partial=not whole and len(rows) >= SAMPLE_MAX // 2,
     )
 

@@ -11,6 +11,7 @@ import pytest
 
 import coord
 import coord.aio
+from coord._features.calls.remote_view import RemoteView
 from coord._features.jobs import cleanup as job_cleanup
 from coord._features.jobs.once import records
 from support.command_line import run
@@ -42,6 +43,20 @@ def test_an_async_job_deletes_its_oldest_periods(directory: str) -> None:
     with coord.open(data_dir=directory, registry=None, options=SMALL) as other:
         asyncio.run(main())
         check_oldest_are_deleted(other)
+
+
+def test_the_first_run_of_a_job_does_not_ask_for_the_members_or_its_lock(directory: str, monkeypatch) -> None:
+    asked, query = [], RemoteView.query
+
+    def record(view, name, *arguments, **options):
+        asked.append(name)
+        return query(view, name, *arguments, **options)
+
+    with coord.open(data_dir=directory, registry=None), coord.open(data_dir=directory, registry=None) as worker:
+        worker.once("warm-up", key="1", on_busy="wait")(lambda: None)()
+        monkeypatch.setattr(RemoteView, "query", record)
+        assert worker.once("invoices/1", key="1", on_busy="wait")(lambda: True)()
+        assert "job_records" in asked and not {"members", "lock"} & set(asked)
 
 
 def test_the_command_deletes_the_oldest_periods(directory: str) -> None:

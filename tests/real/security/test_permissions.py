@@ -66,6 +66,8 @@ def test_locks_and_elections(restricted_client: Callable[..., coord.Client]) -> 
         pass
     refused("lock 'other'", one.lock("other").acquire)
     refused("lock 'other'", one.lock("other").describe)
+    assert len(one._caller.view.locks(["reports/a", "reports/b"])) == 2
+    refused("lock 'other'", lambda: one._caller.view.locks(["reports/a", "other"]))
     refused("lock 'election:other'", one.election("other").leader)
     with pytest.raises(coord.LockTimeout, match="does not let it lock 'election:other'"), one.election("other").lead(1):
         raise AssertionError("the client leads without the permission")

@@ -1,7 +1,8 @@
 """The engine of an etcd client, and the counterpart of `coord._client.remote.engine`. Runs on the loop thread.
 
-Commands run on one worker thread, one at a time and in order. Renewals run on another, so that writes cannot delay
-them. Worker threads exit when there is no work, except that a session that is not idle keeps one thread.
+Commands run on one worker thread, one at a time and in order, except that a release passes lock requests. Renewals run
+on another, so that writes cannot delay them. Worker threads exit when there is no work, except that a session that is
+not idle keeps one thread.
 """
 
 from __future__ import annotations
@@ -77,6 +78,17 @@ class _WriteQueue(deque[Proposal]):
     def add(self, proposal: Proposal) -> None:
         proposal.queued = True
         self.append(proposal)
+
+    def advance_release(self) -> None:
+        """Move a release to the front if only lock requests are before it.
+
+        Each request takes several round trips, so a crowd of them would keep the lock from changing holders. A release
+        that names a successor keeps its place, because one of those requests may be the successor's.
+        """
+        first = next((one for one in self if one.kind not in (commands.ACQUIRE, commands.ACQUIRE_FOR)), None)
+        if first is not None and first.kind == commands.RELEASE and not first.arguments[-1]:
+            self.remove(first)
+            self.appendleft(first)
 
 
 class EtcdEngine(EngineBase):
@@ -269,6 +281,7 @@ class EtcdEngine(EngineBase):
                 self._writer.begin(session.open, partial(self._opened, self.now))
             return
         session.proposal = None
+        self.outbox.advance_release()
         while self.outbox and self.outbox[0].abandoned:
             self.outbox.popleft()
         # Alternate between waiters and commands, so that neither starves.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -11,6 +12,7 @@ from coord._backends.etcd import kv
 from coord._backends.etcd.feed import WatchFeed
 from coord._backends.etcd.layout import Layout, to_json
 from coord._backends.etcd.lock_state import WAITING, LockClaim
+from coord._backends.etcd.locks import SessionLocks
 from support.etcd_servers import soon
 from support.holds import take
 from support.waiting import MAX_WAIT, until
@@ -91,6 +93,31 @@ def test_a_higher_priority_in_the_middle_of_the_queue_goes_first(queue, monkeypa
     assert not waiting.done(), "granted ahead of a higher priority"
     queue.delete(urgent)
     assert waiting.result(MAX_WAIT).held()
+
+
+def test_a_release_does_not_wait_for_the_requests_of_other_threads(queue, monkeypatch):
+    hold, engine = take(queue.client), queue.client._caller.view.engine
+    is_started, is_free, enqueue, requests_while_held = threading.Event(), threading.Event(), SessionLocks._enqueue, []
+    token = hold.token
+
+    def slow_enqueue(self, name, state, *arguments):
+        is_started.set()
+        assert is_free.wait(MAX_WAIT)
+        requests_while_held.extend(one for one in state.holders.values() if one.token == token)
+        return enqueue(self, name, state, *arguments)
+
+    monkeypatch.setattr(SessionLocks, "_enqueue", slow_enqueue)
+    with ThreadPoolExecutor(5) as pool:
+        calls = [pool.submit(lambda: take(queue.client).release()) for _ in range(4)]
+        try:
+            until(lambda: is_started.is_set() and len(engine.outbox) == 3, "the requests to wait for the writer")
+            calls.append(pool.submit(hold.release))
+            until(lambda: len(engine.outbox) == 4, "the release to wait for the writer")
+        finally:
+            is_free.set()
+        for call in calls:
+            call.result(MAX_WAIT)
+    assert len(requests_while_held) == 1
 
 
 def test_a_successor_is_woken_in_the_middle_of_the_queue(queue):

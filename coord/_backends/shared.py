@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Literal, cast
+from typing import Literal
 
 from coord._backends.client import ClientBackend, process_name
 from coord._backends.directory_users import DirectoryUser
@@ -246,7 +246,7 @@ class SharedBackend(ClientBackend):
         selector = ElasticSelector if self.config.voters else HostSelector
         connection = remote.connection
         connection.selector = selector(self._attach, rng, self._host)
-        self._host.responded = partial(loop.post, lambda: cast(HostSelector, connection.selector).retry_now())
+        self._host.responded = partial(loop.post, lambda: connection.selector.retry_now())
         self._host.sole_group = lambda: connection.identity.group_number if len(connection.members) == 1 else 0
         if self.config.bind is None and not self.config.voters:
             self._caller.serving.on_change = KillCounter(self._caller, loop, self._data_dir).update

@@ -198,6 +198,12 @@ class MemberSelector:
             wait = self._backoff = min(BACKOFF_MAX, 2 * self._backoff or BACKOFF_MIN)
         self._round, self._next_at = None, now + wait * self._rng.uniform(0.5, 1.0)
 
+    def retry_now(self) -> None:
+        """End the backoff, because the host's member has started to respond or has gone."""
+        self._backoff = self._failback_delay = 0.0
+        if self._round is None:
+            self._next_at = 0.0
+
     def found(self, address: str, now: float) -> list[str]:
         """Record that the client has attached to `address`. Return the other addresses that were being dialled."""
         others = [other for other in self.dialled if other != address]

@@ -10,7 +10,7 @@ from coord._client.remote.caches import Caches
 from coord._client.remote.connection import MemberConnection
 from coord._consensus.machine import commands
 from coord._consensus.wire.client_messages import WatchUpdate
-from coord._features.calls.remote_view import RemoteReader, RemoteView
+from coord._features.calls.remote_view import RemoteReader
 from coord._features.config import reads
 from coord._member.clients.renewals import Renewals
 from coord._member.freshness import Freshness
@@ -183,7 +183,7 @@ MUTANTS = {
     "a default read uses the member's copy": (
         (random_faults,),
         NOT_CURRENT,
-        Edit(reads, "_attempt", "linearizable or not (is_local or is_sole)", "linearizable"),
+        Edit(reads, "consistencies", "linearizable or not (is_local or is_sole)", "linearizable"),
     ),
     "a cached read does not raise the floor": (
         (two_caches,),
@@ -213,7 +213,7 @@ MUTANTS = {
     "max_age is checked at the member, and the cache is read": (
         (partial(random_faults, 3), cache_without_changes_and_max_age),
         BEYOND_MAX_AGE,
-        Edit(RemoteView, "config_as_of", "min_index = max(min_index, self._fresh", "max(min_index, self._fresh"),
+        Edit(RemoteReader, "refresh", "max(self._min_index, revision)", "self._min_index"),
     ),
     "a client counts from the arrival of the answer": (
         (paused_client,),

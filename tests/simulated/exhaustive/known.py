@@ -59,10 +59,10 @@ LARGE: dict[str, tuple[Scope, int]] = {
     "two entries, and a crash in the middle of anything": (replace(QUICK, terms=1, entries=2, crashes=1), 80015),
     "two entries, and slow disks": (Scope(terms=1, entries=2, pre_votes=FREE, disk_answers=SLOW), 27232),
     "two entries, and pre-votes": (Scope(terms=1, entries=2, pre_votes=REAL, disk_answers=INSTANT), 48566),
-    "reads of an old leader and of a new one": (TWO_LEAD, 62552),
+    "reads of an old leader and of a new one": (TWO_LEAD, 64646),
     "a follower commits, and a crash": (replace(FORWARDED_SLOWLY, crashes=1), 15849),
     "a follower has committed first, and another leader": (replace(FOLLOWER_AHEAD, terms=2), 34344),
-    "a follower has committed first, and a read": (replace(FOLLOWER_AHEAD, rounds=2, reads=1), 171885),
+    "a follower has committed first, and a read": (replace(FOLLOWER_AHEAD, rounds=2, reads=1), 172683),
 }
 
 

@@ -367,7 +367,7 @@ def test_timeouts_are_checked_and_zero_is_allowed(cfg):
 
 def test_min_revision(entry, cfg):
     revision = cfg.put("k", 1)
-    assert cfg.get("k", min_revision=revision, timeout=0 if entry.is_member else None) == 1
+    assert cfg.get("k", min_revision=revision, max_age=math.inf, timeout=0 if entry.is_member else None) == 1
     with pytest.raises(coord.Unavailable, match="Timed out waiting for revision" if entry.is_member else None):
         cfg.get("k", min_revision=revision + 10**6, timeout=0.05)
     # Other log entries, such as the end of an earlier test's session, have revisions too.

@@ -34,7 +34,7 @@ def main() -> None:
     parser = argparse.ArgumentParser("python -m benchmarks.features", description=__doc__)
     parser.add_argument("names", nargs="*", metavar="SCENARIO", help=f"any of {', '.join(SCENARIOS)}")
     parser.add_argument("--factors", nargs="+", type=float, default=[1, 10], help="multiples of the usual sizes")
-    parser.add_argument("--prefix", default="", help="a long, deep or non-ASCII start for the many names of a scenario")
+    parser.add_argument("--prefix", default="", help="a start for the many names of a scenario, of up to 120 bytes")
     parser.add_argument("--endpoints", metavar="URL", help="a scratch PostgreSQL or etcd, which keeps each group")
     parser.add_argument("--effort", type=float, default=1.0, help="scales the repetitions and the idle periods")
     arguments = parser.parse_args()

@@ -259,7 +259,7 @@ def elections(bench: Bench, n: int) -> None:
 @scenario(100)
 def shards(bench: Bench, n: int) -> None:
     """One shard set has n items."""
-    name, assigned = f"{bench.prefix}mail", FORK.Value("i", 0)
+    name, assigned = "mail", FORK.Value("i", 0)
 
     def work(shard: coord.Shard) -> None:
         with assigned.get_lock():

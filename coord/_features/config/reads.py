@@ -45,7 +45,8 @@ def value(caller: Caller, key: str, max_age: Any = None) -> bytes | None:
                 return encoded
         elif (store := view.copy_in_memory(max_age)) is not None:
             return store.value(key)
-    return read(caller, methodcaller("value", key), key, max_age=max_age)
+    found: bytes | None = read(caller, methodcaller("value", key), key, max_age=max_age)
+    return found
 
 
 def _plain_age(max_age: float | timedelta) -> float:

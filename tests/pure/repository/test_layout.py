@@ -50,6 +50,7 @@ PURE_LIBRARY = {
     *(
         "__future__",
         "abc",
+        "array",
         "bisect",
         "collections",
         "contextlib",
@@ -258,8 +259,13 @@ def test_pure_modules_have_no_access_to_io() -> None:
     assert not offenders(found)
 
 
-#: `hash()` of a str differs from process to process, so nothing replicated may depend on it. These define `__hash__`.
-HASHES_FOR_DICTS_ONLY = {"coord._consensus.raft.batch", "coord._consensus.raft.membership"}
+#: `hash()` of a str differs from process to process, so nothing replicated may depend on it. These define `__hash__`,
+#: except for `values`, which has a hash table of the values that it has checked.
+HASHES_FOR_DICTS_ONLY = {
+    "coord._consensus.machine.values",
+    "coord._consensus.raft.batch",
+    "coord._consensus.raft.membership",
+}
 
 
 @pytest.mark.parametrize("library", DOORS)

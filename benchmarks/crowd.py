@@ -25,8 +25,8 @@ from benchmarks.processes import temporary_directory
 _FORK = multiprocessing.get_context("fork")
 #: Seconds allowed for the workers to start, and to finish their last calls.
 _PATIENCE_SECONDS = 120
-#: Seconds before the calls are counted, in which all callers make their first call.
-_WARM_UP_SECONDS = 1.0
+#: Seconds before the calls are counted. At first, all threads compete for the GIL to make their first call.
+_WARM_UP_SECONDS = 2.0
 
 
 def _use(lock: Any) -> Any:

@@ -41,6 +41,7 @@ class Progress:
         "sent_commit",
         "sent_round",
         "snapshot_index",
+        "spared_round",
         "state",
     )
 
@@ -74,6 +75,8 @@ class Progress:
         #: The latest round sent, and the latest round acknowledged.
         self.sent_round = 0
         self.acked_round = 0
+        #: A round for reads that this follower need not receive, because another follower should confirm it in time.
+        self.spared_round = 0
         #: When the latest acknowledged round was sent, at which time the follower was known to follow this leader.
         #: Before the first response, the time at which this object was created.
         self.contact = now

@@ -29,7 +29,7 @@ class Rounds:
         self._times: list[float] = []
 
     def begin(self, now: float) -> int:
-        """Start a new round and return its number. The caller must send the round to every member immediately."""
+        """Start a new round and return its number."""
         self.newest += 1
         self._numbers.append(self.newest)
         self._times.append(now)

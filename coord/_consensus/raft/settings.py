@@ -31,8 +31,8 @@ class RaftSettings:
     #: How long a leader may wait for an append to carry a new commit index. Not configurable: a longer wait has no
     #: benefit, and a shorter one costs more messages.
     commit_pause: float = 0.001
-    #: How long a follower's proposals may be deferred for the followers that the commit does not need. Not
-    #: configurable.
+    #: How long a follower's proposals, or the round of a read, may be deferred for the followers that the quorum does
+    #: not need. Not configurable.
     append_pause: float = 0.005
     #: See `coord._consensus.raft.follower_commit`. Only `coord.testing.Group` turns it off.
     follower_commit: bool = True

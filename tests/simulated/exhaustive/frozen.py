@@ -195,6 +195,7 @@ KNOWN_FIELDS: dict[type, set[str]] = {
             "contact",
             "deferred_to",
             "deferred_until",
+            "spared_round",
             "disk_slow",
             "is_throttled",
             "received",

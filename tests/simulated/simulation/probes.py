@@ -108,6 +108,7 @@ _PLACES: list[tuple[str, Any, str, str]] = [
     ),
     ("a leader forgets a stream of proposals", leader, "on_propose", "del streams[next("),
     ("a follower's request confirms its read", leader, "on_read_request", "_answer_read("),
+    ("a follower is spared the round of a read", leader, "_spare_followers", "progress.spared_round = "),
     ("a read is answered from the lease", leader, "add_read", "_answer_read("),
     ("a newer term ends a leader", leader, "_leading_in", "core.become_follower("),
     ("a whole window is refused at once", leader, "_refused", "progress.probe_round "),

@@ -118,11 +118,11 @@ class Router:
                     route = receive(_NOBLOCK)  # libzmq's routing id, which does not say who sent this
                     # A `zmq.Frame` costs more than the copy, and is needed only to identify the connection.
                     if route in active and not auth.has_keys:
-                        data = receive(_NOBLOCK)
+                        data, has_more = receive(_NOBLOCK), get(_RECEIVE_MORE)
                     else:
                         frame = receive(_NOBLOCK, False)
-                        route, data = self._identify(route, frame), frame.bytes
-                    if get(_RECEIVE_MORE):
+                        route, data, has_more = self._identify(route, frame), frame.bytes, frame.more
+                    if has_more:
                         self._dropped["parts"] += 1
                         self._discarding = True
                     elif data != DIRECT_MARKER and auth.accepts(route, data):

@@ -111,6 +111,7 @@ ARGUMENT_BYTES_MAX = KEY_BYTES_MAX
 SETTINGS_MAX = 64
 #: How deep the arrays of an answer may be nested.
 _DEPTH_MAX = 4
+_SCALARS = frozenset((int, str, bytes, bool, type(None)))
 #: The maximum size of a client's frame without commands. The group's settings limit frames with commands.
 MESSAGE_BYTES_MAX = 64 << 10
 #: The maximum size of a body without a long array: a query with the largest arguments, plus a margin.
@@ -222,8 +223,11 @@ def _argument(field: Any) -> Any:
     raise ValueError(f"{_shown(field)} is not a valid query argument")
 
 
+_argument_list = _list(_argument, ARGUMENTS_MAX)
+
+
 def _arguments(field: Any) -> Any:
-    return tuple(_list(_argument, ARGUMENTS_MAX)(field))
+    return tuple(_argument_list(field))
 
 
 def _long_arguments(field: Any) -> Any:
@@ -233,9 +237,10 @@ def _long_arguments(field: Any) -> Any:
 def _plain(field: Any, depth: int = 0) -> Any:
     """Validate the value of a `QueryResponse`, which may contain only scalars and arrays of limited depth."""
     if type(field) is tuple and depth < _DEPTH_MAX:
-        for part in field:
-            _plain(part, depth + 1)
-    elif type(field) not in (int, str, bytes, bool, type(None)):
+        if not _SCALARS.issuperset(map(type, field)):
+            for part in field:
+                _plain(part, depth + 1)
+    elif type(field) not in _SCALARS:
         raise ValueError(f"an answer contains an unexpected {type(field).__name__} at depth {depth}")
     return field
 

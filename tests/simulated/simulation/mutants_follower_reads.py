@@ -111,6 +111,12 @@ FOLLOWER_READS = [
         scenario=scenarios.a_read_waits_for_no_sync_of_its_follower,
     ),
     mutant(
+        "a read on the leader waits only for the fastest follower",
+        _ORIGIN,
+        (leader, "_may_skip_round", "leading.append_due = min(leading.append_due, due)", "pass"),
+        scenario=scenarios.a_read_on_the_leader_outlasts_its_fastest_follower,
+    ),
+    mutant(
         "a read response commits a stale tail",
         _ORIGIN,
         (follower, "on_read_response", "core.verified", "core.log.last_index"),

@@ -32,6 +32,17 @@ def a_read_waits_for_no_sync_of_its_follower(seed: int) -> None:
         assert answers == [None], "the read waits for the follower's disk or for a heartbeat"
 
 
+def a_read_on_the_leader_outlasts_its_fastest_follower(seed: int) -> None:
+    sim, leader, *followers = steady_group(seed)
+    for follower in followers * 3:
+        sim.network.cut(between([leader.name], [follower.name]))
+        answers = read(sim, leader)
+        let_pass(sim, 0.015)
+        assert answers == [None], "the read waits for the next heartbeat"
+        sim.network.heal()
+        let_pass(sim, 0.33)
+
+
 def read_beside_a_partitioned_leader(sim, leader, reader):
     """The other members are a quorum without `leader` and `reader`, so the read must wait."""
     inside = [leader.name, reader.name]
@@ -168,6 +179,7 @@ def a_damaged_member_requests_no_read(seed: int) -> None:
 FOLLOWER_READ_SCENARIOS = [
     a_followers_read_starts_no_round,
     a_read_waits_for_no_sync_of_its_follower,
+    a_read_on_the_leader_outlasts_its_fastest_follower,
     two_of_five_voters_confirm_no_read,
     a_learner_and_the_leader_confirm_no_read,
     a_request_confirms_nothing_before_the_leaders_first_commit,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from coord._consensus.raft.messages import Heartbeat, HeartbeatResponse
+from coord._consensus.raft.messages import AppendResponse, Heartbeat, HeartbeatResponse
 from coord._consensus.raft.settings import RaftSettings
 from support.raft_cluster import Member
 
@@ -73,3 +73,22 @@ def test_a_read_in_the_same_iteration_takes_no_heartbeat_from_a_follower() -> No
 @pytest.mark.parametrize(("names", "step"), [("abcde", PAUSE / 10), ("abc", 2 * PAUSE)], ids=["five", "slow links"])
 def test_all_followers_are_asked_if_one_is_not_enough_or_far_away(names: str, step: float) -> None:
     assert asked(leader_with(names, step).read(1)) == list(names[1:])
+
+
+def test_a_round_that_was_sent_late_measures_no_round_trip_after_further_reads() -> None:
+    leader = leader_with()
+    core = leader.core
+    leader.read(1)
+    leader.now += PAUSE / 10
+    respond(leader, "c")
+    late, round_trip = core.leading.rounds.newest, core.leading.progress["b"].round_trip
+    leader.now += HEARTBEAT / 2
+    leader.propose("carries the round")
+    leader.read(2)
+    leader.read(3)
+    leader.receive("b", AppendResponse(core.term, True, core.log.last_index, late))
+    assert core.leading.progress["b"].round_trip == round_trip
+    respond(leader, "c")
+    leader.now += PAUSE / 10
+    respond(leader, "b")
+    assert len(asked(leader.read(4))) == 1, "no follower is spared again"

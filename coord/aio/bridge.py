@@ -6,7 +6,7 @@ import asyncio
 import contextvars
 import math
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from concurrent.futures import Future
 from datetime import timedelta
 from functools import partial
@@ -22,24 +22,26 @@ from coord._features.hung_callbacks import ASYNC_CALLBACKS
 from coord._features.running.enclosing import for_caller
 from coord._features.usage.arguments import timeout_seconds
 from coord._features.usage.callbacks import check_callable
+from coord._platform.call_queues import THREADS, CallQueues, kind_of_call
 from coord._platform.clock import clock
 from coord._platform.event_loops import TaskWaiter, outcome_of
 from coord._platform.forks import WeakOrderedSet
 from coord._platform.thread_pool import ThreadPool
 from coord._platform.threads import Cancellation, ReentrantEvent
 from coord.aio.callbacks import Callbacks, block_on, hook_thread
-from coord.errors import Unavailable
+from coord.errors import Unavailable, not_ready
 
 T = TypeVar("T")
 
-#: The most idle threads that a coordinator keeps.
-IDLE_THREADS = 32
+#: A call that has queued for longer than this many seconds has the delay deducted from its timeout.
+_QUEUED_SECONDS = 0.05
 #: Seconds between attempts to get a thread while the process is at its thread limit.
 _NO_THREAD_SECONDS = 0.05
 
 #: The callbacks of each async handle that wraps a coordinator.
 _CALLBACKS: CallerVar[WeakOrderedSet[Callbacks]] = CallerVar(WeakOrderedSet, per_lifetime=False)
-_POOL = CallerVar(partial(ThreadPool, "coord-aio", IDLE_THREADS), per_lifetime=False)
+_POOL = CallerVar(partial(ThreadPool, "coord-aio", THREADS), per_lifetime=False)
+_QUEUES = CallerVar(CallQueues, per_lifetime=False)
 
 
 def bind_handles(caller: Caller) -> None:
@@ -57,7 +59,9 @@ class Bridge:
         self.callbacks = Callbacks(ASYNC_CALLBACKS.get(self.caller))
         _CALLBACKS.get(self.caller).add(self.callbacks)
         self.callbacks.bind()
-        self._pool = _POOL.get(self.caller)
+        self._pool, self._queues = _POOL.get(self.caller), _QUEUES.get(self.caller)
+        #: The calls that retry the start on threads of their own. Further calls queue, which limits the threads.
+        self._starting: set[object] = set()
 
     async def await_start(self, timeout: float | timedelta | None) -> float | None:
         """The async version of `Caller.await_start`."""
@@ -78,12 +82,13 @@ class Bridge:
         await self.await_start(None)
         return self.caller.running_loop()
 
-    def submit(self, function: Callable[[], T]) -> Future[T]:
-        """Start `function` on a thread of the pool. Raises Unavailable if the process is at its thread limit."""
+    def submit(self, function: Callable[[], T], kind: Hashable = None) -> Future[T]:
+        """Queue `function` behind the calls of its kind. Raises Unavailable if the process is at its thread limit."""
         self.callbacks.bind()
-        work = self._pool.submit(for_caller(function))
-        work.add_done_callback(self._end_idle_threads)
-        return work
+        return self._queues.submit(for_caller(function), kind or kind_of_call(function), self._start_thread)
+
+    def _start_thread(self, function: Callable[[], None]) -> None:
+        self._pool.submit(function).add_done_callback(self._end_idle_threads)
 
     def _end_idle_threads(self, work: Future[Any]) -> None:
         """Make the background loop end the idle threads after a while, and when the coordinator stops."""
@@ -96,40 +101,59 @@ class Bridge:
 
     async def call(self, function: Callable[..., T], /, *arguments: Any, **keywords: Any) -> T:
         """Run a short blocking call. If the task is cancelled, a call that has already started continues."""
-        return await self._on_thread(lambda timeout: function(*arguments, **keywords), None, math.inf)
+        call = partial(function, *arguments, **keywords)
+        return await self._on_thread(call, kind_of_call(call), math.inf)
 
     async def query(self, function: Callable[..., T], /, *arguments: Any) -> T:
         """Like `request`, for a function that has no `timeout` parameter."""
-        return await self.request(lambda timeout: function(*arguments), None)
+        return await self.request(lambda timeout: function(*arguments), None, kind_of_call(function))
 
-    async def request(self, function: Callable[..., T], timeout: float | timedelta | None) -> T:
-        """Run `function(timeout=timeout)` on a thread. A wait at the thread limit counts towards the timeout."""
+    async def request(self, function: Callable[..., T], timeout: float | timedelta | None, kind: Hashable = None) -> T:
+        """Run `function(timeout=timeout)` on a thread. Waiting for the thread counts towards the timeout.
+
+        kind: the `kind_of_call` of the function that `function` wraps, if any.
+        """
+        call, kind = partial(function, timeout=timeout), kind or kind_of_call(function)
         if timeout in (None, math.inf) and self.caller.serving.calls_outlast_outage():
-            return await self.wait(partial(function, timeout=timeout))  # a pool thread could not be cancelled
-        seconds = self.caller.default_timeout if timeout is None else in_seconds(timeout)
+            return await self.wait(call)  # a pool thread could not be cancelled
+        seconds, started_at = self.caller.default_timeout if timeout is None else in_seconds(timeout), clock()
         if not isinstance(seconds, int | float) or isinstance(seconds, bool) or not 0 <= seconds < math.inf:
-            return await self.call(function, timeout=timeout)
-        if self.caller.lifecycle.retries_start_within(seconds):
+            return await self._on_thread(call, kind, math.inf)
+        if self.caller.lifecycle.retries_start_within(seconds) and len(self._starting) < THREADS:
             # A pool thread cannot be cancelled, and would block the process's exit until the timeout.
-            return await self.wait(partial(function, timeout=timeout))
-        return await self._on_thread(function, timeout, seconds)
+            try:
+                self._starting.add(call)
+                return await self.wait(call)
+            finally:
+                self._starting.discard(call)
 
-    async def _on_thread(self, function: Callable[..., T], timeout: float | timedelta | None, seconds: float) -> T:
-        """Run `function(timeout=timeout)` on the pool. If no thread can be started, keep trying for `seconds`."""
+        def run() -> T:
+            queued = clock() - started_at
+            return call() if queued < _QUEUED_SECONDS else function(timeout=max(0.0, seconds - queued))
+
+        return await self._on_thread(run, kind, seconds)
+
+    async def _on_thread(self, function: Callable[[], T], kind: Hashable, seconds: float) -> T:
+        """Run `function` on the pool. Raises Unavailable if it gets no thread within `seconds`."""
         deadline = clock() + seconds
         while True:
             try:
-                work = self.submit(partial(function, timeout=timeout))
+                work = self.submit(function, kind)
                 break
             except Unavailable:
                 if clock() >= deadline:
                     raise
             await asyncio.sleep(min(_NO_THREAD_SECONDS, deadline - clock()))
-            timeout = max(0.0, deadline - clock())
+        outcome, timer = outcome_of(work), None
         try:
-            return await outcome_of(work)
+            if seconds < math.inf:
+                delay = max(deadline - clock(), RESPONSE_SECONDS)
+                timer = outcome.get_loop().call_later(delay, _expire, work, outcome, seconds)
+            return await outcome
         finally:
             work.cancel()
+            if timer is not None:
+                timer.cancel()
 
     async def update(self, update: Callable[..., T], fn: Callable[[Any], Any], timeout: float | timedelta | None) -> T:
         """Run `update(fn, timeout=timeout)` on a pool thread. If `fn` is async, it runs on the current event loop."""
@@ -141,7 +165,7 @@ class Bridge:
             return context.run(lambda: block_on(fn(value), loop, "update", abandoned))
 
         try:
-            return await self.request(partial(update, apply), timeout)
+            return await self.request(partial(update, apply), timeout, kind_of_call(update, fn))
         finally:
             abandoned.set()
 
@@ -177,14 +201,17 @@ class Bridge:
         """Run a step generator (see `coord._features.calls.steps`) in this task. It must use `TaskWaiter` objects.
 
         Returns whether there was a step to wait for.
-        Raises Unavailable if no thread can be started for a blocking step within the call's `timeout`. -1 is forever.
+        Raises Unavailable if a blocking step gets no thread within the call's `timeout`. -1 is forever.
         """
         self.callbacks.bind()
         started_at = clock()
 
         async def call(step: Callable[[], Any]) -> Any:
             seconds = timeout_seconds(timeout, self.caller.default_timeout)
-            return await self.request(lambda timeout: step(), max(0.0, started_at + seconds - clock()))
+            left = max(0.0, started_at + seconds - clock())
+            # A string names what the step waits for, such as another process's transaction.
+            names = [each for each in getattr(step, "args", ()) if type(each) is str]
+            return await self.request(lambda timeout: step(), left, (*kind_of_call(step), *names))
 
         try:
             if (step := next(steps, None)) is None:
@@ -195,6 +222,18 @@ class Bridge:
             return True
         finally:
             steps.close()
+
+
+def _expire(work: Future[Any], outcome: asyncio.Future[Any], seconds: float) -> None:
+    """Fail a call that is still queued."""
+    if work.cancel() and not outcome.done():
+        outcome.set_exception(
+            not_ready(
+                f"The call could not start within {seconds:g} s and had no effect. It was queued behind earlier calls "
+                f"of the same function, of which at most {THREADS} run at once. Retry later, or make fewer concurrent "
+                "calls."
+            )
+        )
 
 
 def spawn(function: Callable[[], T], execute: Callable[[Callable[[], None]], None] | None = None) -> Future[T]:

@@ -84,9 +84,11 @@ class Coordinator:
     a counter or a party, or a `leader_only` call once the group has answered the process's campaign. A read does use a
     thread on etcd, while the coordinator starts, and for a large listing.
 
-    Every other call starts immediately on a thread, however many calls are in flight, so limit your own concurrency if
-    threads are scarce. The event loop's default executor is never used. The coordinator keeps up to 32 idle threads,
-    each for about five seconds.
+    Other short calls run on the coordinator's own threads, and never on the event loop's default executor. At most 32
+    calls of the same method run at once. Further calls of that method wait without a thread, and their `timeout`, or
+    `default_timeout`, includes that wait. For `call`, `update` and other methods that run your function, the limit
+    applies to each function separately. The coordinator keeps up to 32 idle threads, each for about five seconds.
+    `lead`, `wait`, `wait_ready`, barriers, parties, election observers and each owned shard get a dedicated thread.
     """
 
     def __init__(self, sync: coordinators.Coordinator | Coordinator, *, timeout: float | timedelta = 30.0) -> None:

@@ -301,6 +301,8 @@ def own_member():
 def raise_limits():
     """Raise the fixed limits that a hundred calls at once could reach on a busy machine."""
     for module, name, value in (
+        (coord._platform.call_queues, "THREADS", 1000),
+        (coord.aio.bridge, "THREADS", 1000),
         (decorators, "_FIRST_SECONDS", LONG),
         (coord._backends.host, "_CLIENTS_SECONDS", LONG),
         (triggers, "_ANNOUNCE_SECONDS", LONG),

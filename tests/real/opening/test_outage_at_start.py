@@ -11,8 +11,10 @@ import coord
 import coord.aio
 import coord.contrib.asgi
 from coord._logs import logs
+from coord._platform import call_queues
 from coord._process import frameworks, gunicorn
 from coord._process.coordinators import start_threads
+from coord.aio import bridge
 from coord.aio.bridge import spawn
 from coord.errors import HandshakeFailed
 from support.waiting import MAX_WAIT, until
@@ -253,16 +255,20 @@ def test_a_cancellation_ends_the_retries(stuck, call):
     until(lambda: not any(thread.name.startswith("coord-aio") for thread in set(threading.enumerate()) - earlier))
 
 
-def test_a_stop_ends_the_async_calls_that_retry_and_their_threads(stuck):
+def test_async_calls_that_retry_use_a_limited_number_of_threads_until_a_stop(stuck, monkeypatch):
     here, await_stuck = stuck
+    monkeypatch.setattr(bridge, "THREADS", 2)
+    monkeypatch.setattr(call_queues, "THREADS", 2)
     earlier = set(threading.enumerate())
 
     async def main():
         counter = coord.aio.Coordinator(here).counter("requests")
         tasks = [asyncio.create_task(counter.add(1, timeout=10 * MAX_WAIT)) for _ in range(20)]
         await asyncio.to_thread(await_stuck)
+        threads = [thread for thread in set(threading.enumerate()) - earlier if thread.name.startswith("coord-aio")]
         await asyncio.to_thread(here.stop)
         errors = await asyncio.gather(*tasks, return_exceptions=True)
+        assert len(threads) <= 4
         # A call whose attempt fails during the stop raises the error of that attempt.
         assert all(isinstance(error, coord.ClosedError | coord.Unavailable) for error in errors)
 

@@ -238,7 +238,10 @@ class ConfigMap:
     async def setdefault(self, key: str, default: Any = None) -> Any:
         """Return the value of `key`. If it does not exist, atomically set it to `default` first."""
         misuse.record_write(key)
-        return await self._bridge.query(self.sync.setdefault, key, default)
+        writes.put_arguments(key, default, False, None)  # as in the synchronous method
+        # The read and the write queue separately, so that a burst of calls has a full timeout for its writes.
+        entry = await self.entry(key, linearizable=True)
+        return await self._bridge.query(maps.put_if_absent, self.sync, key, default) if entry is None else entry.value
 
     def clear(self) -> None:
         """Raise TypeError. Clearing the map is not allowed, because it would delete the config of every process."""

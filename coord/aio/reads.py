@@ -51,27 +51,36 @@ async def value(
 ) -> bytes | None:
     """Return the encoded value of `key`. This is `read` without its overhead, for a value from memory.
 
-    always_yields: let other tasks run even if this process has its own copy, which is many times faster to read.
+    always_yields: let other tasks run even if this process has the only copy, which is many times faster to read.
     """
-    view = _plain_view(bridge, linearizable, timeout, max_age, min_revision)
-    if view is not None and (encoded := view.value_from_memory(key, max_age)) is not UNKNOWN:
-        if always_yields or type(view) is RemoteView:
-            await asyncio.sleep(0)  # a loop that only polls a flag must let other tasks run
-        return encoded
+    try:
+        view = _plain_view(bridge, linearizable, timeout, max_age, min_revision)
+        if view is not None and (encoded := view.value_from_memory(key, max_age)) is not UNKNOWN:
+            if always_yields or max_age is not None or type(view) is RemoteView:
+                await asyncio.sleep(0)  # a loop that only polls a flag must let other tasks run
+            return encoded
+    except CoordError:
+        pass  # `read` raises it again, after other tasks have run
     return await read(bridge, Look(methodcaller("value", key)), key, linearizable, timeout, max_age, min_revision)
 
 
 async def record(
     bridge: Bridge, key: str, linearizable: bool, timeout: _Seconds, max_age: Any, min_revision: int | None
 ) -> KeyRecord | None:
-    """Return the record of `key`. A read of this process's own copy does not let other tasks run."""
-    view = _plain_view(bridge, linearizable, timeout, max_age, min_revision)
-    if view is not None and (store := view.copy_in_memory(max_age)) is not None:
-        return store.get(key)
-    answer = view.remembered(key) if type(view) is RemoteView and type(key) is str else None
-    if view is not None and answer and view.value_from_memory(key, max_age) is not UNKNOWN:
-        await asyncio.sleep(0)
-        return None if answer.value is None else record_of(answer.value)
+    """Return the record of `key`. A plain read of the only copy, in this process, does not let other tasks run."""
+    try:
+        view = _plain_view(bridge, linearizable, timeout, max_age, min_revision)
+        if view is not None and (store := view.copy_in_memory(max_age)) is not None:
+            found = store.get(key)
+            if max_age is not None:
+                await asyncio.sleep(0)
+            return found
+        answer = view.remembered(key) if type(view) is RemoteView and type(key) is str else None
+        if view is not None and answer and view.value_from_memory(key, max_age) is not UNKNOWN:
+            await asyncio.sleep(0)
+            return None if answer.value is None else record_of(answer.value)
+    except CoordError:
+        pass  # as in `value`
     return await read(bridge, Look(methodcaller("get", key)), key, linearizable, timeout, max_age, min_revision)
 
 
@@ -107,14 +116,14 @@ async def _attempt(
     min_revision: int | None,
 ) -> T:
     caller = bridge.caller
-    view = caller.view if caller.has_started and not caller.is_deferred else None
-    if not isinstance(view, LocalView | RemoteView) or not view.has_data():
+    view = None if (loop := caller.loop) is None or caller.is_deferred else caller.view
+    if loop is None or not isinstance(view, (LocalView, RemoteView)) or not view.has_data():
         # A start blocks, and so do the wait for the first data and each request to etcd.
         read = partial(reads.read, caller, look.function, subject, linearizable)
         return await bridge.request(partial(read, max_age=max_age, min_revision=min_revision), timeout)
     timeout, max_age = caller.check_read(timeout, max_age, min_revision)
     has_waited = False
-    for asks_group in reads.consistencies(caller, subject, linearizable, max_age):
+    for asks_group in reads.consistencies(caller, loop, subject, linearizable, max_age):
         steps = view.look_in_task(look, TaskWaiter, asks_group, timeout, max_age, min_revision)
         has_waited |= await bridge.run(steps, timeout)
     if view.has_moved:

@@ -440,11 +440,8 @@ class ConfigMap(MutableMapping[str, Any]):
         An existing key costs one read with `linearizable=True`, and no write.
         """
         put_arguments(key, default, False, None)  # so that a mistake does not stay hidden while the key exists
-        while (entry := self.entry(key, linearizable=True)) is None:
-            with suppress(Conflict):
-                self.compare_and_set(key, default, revision=ABSENT)
-                return default
-        return entry.value
+        entry = self.entry(key, linearizable=True)
+        return put_if_absent(self, key, default) if entry is None else entry.value
 
     def popitem(self) -> tuple[str, Any]:
         """Delete the first key and return it with its value. Raises KeyError if the map is empty."""
@@ -647,6 +644,16 @@ def prefix_arguments(prefix: str) -> tuple[str]:
         )
     misuse.check_glob(prefix)
     return (prefix,)
+
+
+def put_if_absent(config: ConfigMap, key: str, value: Any) -> Any:
+    """Create `key` and return `value`, or return the value of a writer that was faster."""
+    while True:
+        with suppress(Conflict):
+            config.compare_and_set(key, value, revision=ABSENT)
+            return value
+        if (entry := config.entry(key, linearizable=True)) is not None:
+            return entry.value
 
 
 def prepare_put(

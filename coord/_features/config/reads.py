@@ -12,6 +12,7 @@ from datetime import timedelta
 from operator import methodcaller
 from typing import Any, TypeVar
 
+from coord._client.loop import Loop
 from coord._client.moved import moved
 from coord._client.view import UNKNOWN, ConfigReader, GroupView
 from coord._durations import in_seconds
@@ -106,32 +107,34 @@ def _attempt(
     max_age: _Seconds,
     min_revision: int | None,
 ) -> T:
-    if timeout == math.inf and caller.is_deferred:
-        caller.lifecycle.outlast_outage(caller.serving.calls_outlast_outage)
-    timeout = caller.await_start(timeout)
+    if caller.is_deferred:
+        if timeout == math.inf:
+            caller.lifecycle.outlast_outage(caller.serving.calls_outlast_outage)
+        timeout = caller.await_start(timeout)
     loop = caller.running_loop()
     view = caller.view
     if not linearizable and not view.has_data():
         deadline = caller.deadline(loop, timeout)
-        view.await_data(timeout)
+        view.await_data(in_seconds(timeout))
         timeout = round(max(0.0, deadline - loop.clock()), 2)  # rounded for error messages
-    for asks_group in consistencies(caller, subject, linearizable, max_age):
+    for asks_group in consistencies(caller, loop, subject, linearizable, max_age):
         found = look(caller.config_as_of(asks_group, timeout, max_age, min_revision))
     check_moved(view)
     return found
 
 
-def consistencies(caller: Caller, subject: str | None, linearizable: bool, max_age: _Seconds) -> Iterator[bool]:
+def consistencies(
+    caller: Caller, loop: Loop, subject: str | None, linearizable: bool, max_age: _Seconds
+) -> Iterator[bool]:
     """Yield `linearizable` for each reader that an attempt must use. The result of the last reader counts."""
-    view = caller.view
-    is_sole = view.is_sole_copy
-    is_local = not linearizable and _may_use_copy(caller, subject, max_age)
-    outage = caller.running_loop().local.own.outage
-    yield linearizable or not (is_local or is_sole)
-    if is_sole and not (is_local or view.is_sole_copy):
-        yield True  # another member may have answered
-    if not is_local:
-        outage.has_failed_read = False
+    if not linearizable and _may_use_copy(caller, subject, max_age):
+        yield False
+        return
+    if is_sole := not linearizable and caller.view.is_sole_copy:
+        yield False
+    if not is_sole or not caller.view.is_sole_copy:  # another member may have answered
+        yield True
+    loop.local.own.outage.has_failed_read = False
 
 
 def check_moved(view: GroupView) -> None:

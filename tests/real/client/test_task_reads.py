@@ -68,12 +68,21 @@ def test_a_stop_ends_a_waiting_read(three, client):
         asyncio.run(main())
 
 
-def test_a_failing_read_lets_other_tasks_run(client):
+@pytest.mark.parametrize(
+    "read",
+    [
+        lambda here: here.config.keys(),
+        lambda here: here.config.get("k", max_age=1),
+        lambda here: here.config.entry("k"),
+        lambda here: here.counter("c").value(),
+    ],
+)
+def test_a_failing_read_lets_other_tasks_run(client, read):
     async def main():
         ran = asyncio.Event()
         asyncio.get_running_loop().call_soon(ran.set)
         with pytest.raises(coord.ClosedError):
-            await coord.aio.Coordinator(client).config.keys()
+            await read(coord.aio.Coordinator(client))
         assert ran.is_set()
 
     client.stop()

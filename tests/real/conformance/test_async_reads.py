@@ -49,11 +49,13 @@ def test_every_read_runs_in_its_task(sync, prefix, monkeypatch):
     async def main():
         here = coord.aio.Coordinator(sync)
         config, counter, party = here.config, here.counter(prefix), here.party(prefix)
+        assert await config.setdefault("flags/a", 2) == [1]
         for _ in range(3):  # a worker remembers a repeated read
             for options in CONSISTENCIES:
-                assert await config.get("flags/a", **options) == [1]
+                polled = yielding if options.keys() & {"max_age", "linearizable"} else lambda read: read
+                assert await polled(config.get("flags/a", **options)) == [1]
                 assert await config.get("absent", 5, **options) == 5
-                assert (await config.entry("flags/a", **options)).revision == revision
+                assert (await polled(config.entry("flags/a", **options))).revision == revision
                 assert await yielding(config.keys("flags/", **options)) == ["flags/a"]
                 assert await yielding(config.items("flags/", **options)) == [("flags/a", [1])]
                 assert await yielding(config.values("flags/", **options)) == [[1]]

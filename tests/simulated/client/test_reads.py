@@ -183,7 +183,7 @@ MUTANTS = {
     "a default read uses the member's copy": (
         (random_faults,),
         NOT_CURRENT,
-        Edit(reads, "consistencies", "linearizable or not (is_local or is_sole)", "linearizable"),
+        Edit(reads, "consistencies", "yield True", "yield linearizable"),
     ),
     "a cached read does not raise the floor": (
         (two_caches,),

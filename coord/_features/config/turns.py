@@ -18,14 +18,12 @@ from coord._features.calls.caller import Caller, CallerVar
 from coord._features.calls.steps import ResponseWaiter, Steps, WaitStep, run
 from coord._features.running import lost_terms
 from coord._platform.threads import Waiter
-from coord.errors import Unavailable
+from coord.errors import CoordError, Unavailable
 
 T = TypeVar("T")
 
 #: A queue of updates that has not advanced for this many seconds is bypassed, because its first caller may be stuck.
 STALL_SECONDS = 1.0
-#: Seconds between a waiting caller's checks for a stop. They are rare, because a crowd's wake-ups delay the updates.
-_CHECK_SECONDS = 10.0
 
 
 class _Queue:
@@ -49,10 +47,17 @@ class _Queues(dict[Hashable, _Queue]):
     _check_at = float("-inf")
 
     def watch(self, loop: Loop) -> None:
-        """Make the background thread drop stuck callers, for as long as any caller is waiting."""
+        """Make the background thread drop stuck callers while any caller is waiting, and wake all at a stop."""
         if (now := loop.clock()) >= self._check_at:
+            if self._wake_all not in loop.at_end:
+                loop.at_end.append(self._wake_all)
             self._check_at = now + STALL_SECONDS
             loop.later(STALL_SECONDS, partial(self._drop_stuck, loop, self._check_at))
+
+    def _wake_all(self) -> None:
+        for queue in self.copy().values():
+            for turn in queue.turns.copy():
+                turn.wake()
 
     def _drop_stuck(self, loop: Loop, due: float) -> None:
         if due != self._check_at:
@@ -84,7 +89,7 @@ class Turn:
         self._queues, self._queue_key = _QUEUES.get(caller), (kind, name, event_loop)
         self._queue: _Queue | None = None
         self._waiters: list[ResponseWaiter] = []
-        self._has_begun = False
+        self._has_begun = self._is_rejected = False
         self.has_waited = self.has_left = False
 
     def steps(self, new_waiter: Callable[[], ResponseWaiter]) -> Steps:
@@ -104,7 +109,8 @@ class Turn:
             if now >= self.deadline:
                 raise self._crowded_out()
             self._queues.watch(loop)
-            seconds = min(_CHECK_SECONDS, (late_at if now < late_at else self.deadline) - now)
+            loop.check()
+            seconds = (late_at if now < late_at else self.deadline) - now
             if type(waiter) is Waiter:
                 is_woken = lost_terms.wait(loop, waiter, seconds)
             else:
@@ -135,6 +141,9 @@ class Turn:
         try:
             _current.set(self)
             return function(*arguments, **keywords)
+        except Exception as error:
+            self._is_rejected = not isinstance(error, CoordError)
+            raise
         finally:
             _current.set(outer)
 
@@ -148,6 +157,12 @@ class Turn:
         elif self._has_begun:
             self.report_progress()
         queue.remove(self)
+        # An update whose function has raised causes no conflict. While updates end like that, more run side by side.
+        if self._is_rejected:
+            self._is_rejected = False
+            for second in queue.turns[1:2]:
+                queue.remove(second)
+                second.wake()
         if not queue.turns and self._queues.get(self._queue_key) is queue:
             self._queues.pop(self._queue_key, None)
 

@@ -11,9 +11,10 @@ import pytest
 
 import coord
 import coord.aio
+from coord._features.calls.caller import caller_of
 from coord._features.config import turns
 from coord._features.recipes.counter import Counter
-from support.waiting import MAX_WAIT
+from support.waiting import MAX_WAIT, until
 
 CALLERS = 100
 
@@ -94,3 +95,47 @@ def test_waiting_tasks_take_no_thread_and_can_be_cancelled(here, monkeypatch):
         assert [await tasks[0], await tasks[-1]] == [1, 2]
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("in_tasks", [False, True])
+def test_updates_that_their_functions_reject_do_not_run_one_at_a_time(here, monkeypatch, in_tasks):
+    monkeypatch.setattr(turns, "STALL_SECONDS", MAX_WAIT)
+    calls, together = [], threading.Barrier(2, timeout=MAX_WAIT / 4)
+
+    def reject(count):
+        calls.append(count)
+        if len(calls) == 1:
+            until(lambda: queued(here) == 3, "the other callers to queue")
+        else:
+            together.wait()
+        raise LookupError("sold out")
+
+    async def gather():
+        update = updater(coord.aio.Coordinator(here), "key", "stock")
+        return await asyncio.gather(*(update(reject) for _ in range(3)), return_exceptions=True)
+
+    def in_threads():
+        with ThreadPoolExecutor(3) as pool:
+            futures = [pool.submit(updater(here, "key", "stock"), reject) for _ in range(3)]
+        return [future.exception() for future in futures]
+
+    assert list(map(type, asyncio.run(gather()) if in_tasks else in_threads())) == [LookupError] * 3
+
+
+def test_a_stop_wakes_the_callers_behind_a_stuck_function(here, monkeypatch):
+    monkeypatch.setattr(turns, "STALL_SECONDS", MAX_WAIT)
+    is_free, update = threading.Event(), partial(here.config.update, "k", default=0, timeout=4 * MAX_WAIT)
+    with ThreadPoolExecutor(2) as pool:
+        try:
+            pool.submit(update, lambda count: is_free.wait(2 * MAX_WAIT))
+            until(lambda: queued(here) == 1, "the first caller to start")
+            waiting = pool.submit(update, pytest.fail)
+            until(lambda: queued(here) == 2, "the second caller to queue")
+            here.stop()
+            assert isinstance(waiting.exception(MAX_WAIT), coord.ClosedError)
+        finally:
+            is_free.set()
+
+
+def queued(here):
+    return sum(len(queue.turns) for queue in turns._QUEUES.get(caller_of(here)).copy().values())

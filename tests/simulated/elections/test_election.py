@@ -106,7 +106,7 @@ def test_lead_times_out_and_leaves_no_request(group: Group) -> None:
     started_at = group.now
     with pytest.raises(coord.LockTimeout, match="job"), group["b"].election("job").lead(timeout=2):
         pytest.fail("two leaders")
-    assert 2 <= group.now - started_at < 3
+    assert started_at + 2 <= group.now < started_at + 3
     group.run(1.0)
     assert queue_length(group) == 0
 

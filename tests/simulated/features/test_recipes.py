@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 import coord
+from coord._features.recipes import party as parties
 from coord._features.recipes.barrier import COUNT_MAX, Barrier, DoubleBarrier
 from coord._features.recipes.counter import Counter
 from coord._features.recipes.party import Party
@@ -1019,8 +1020,8 @@ def test_a_watcher_reads_the_party_once_when_many_leave_together(group: Group, m
         Party(leaving if number % 2 else staying, "p", member=f"w{number}").join()
     group.wait_converged()
     party, sizes, reads = staying.party("p"), [], []
-    present = party._present
-    monkeypatch.setattr(party, "_present", lambda rows: reads.append(rows) or present(rows))
+    present = parties._present
+    monkeypatch.setattr(parties, "_present", lambda prefix, rows: reads.append(rows) or present(prefix, rows))
     with party.watch(lambda members: sizes.append(len(members))):
         group.run(1)
         leaving.stop()

@@ -672,6 +672,25 @@ def test_a_session_ends_immediately_when_the_leader_reports_its_end() -> None:
     assert harness.remote.lease.ended and harness.heard(Attach)
 
 
+def test_a_session_is_replaced_if_its_member_learns_of_the_end_after_the_client() -> None:
+    harness = Harness()
+    session = harness.open()
+    due = harness.iterate(OPTIONS.keepalive)
+    (renew,) = harness.heard(Renew)
+    harness.hear(Renewed(session, renew.number, False, 1, 0))
+    # The member has passed on the leader's refusal, but needs a while to apply the end of the session.
+    for state, index in (OPEN, 5), (OPEN, 5), (OVER, 6):
+        for _ in range(5):
+            if attaches := harness.heard(Attach):
+                break
+            due = harness.iterate(max(0.0, due - harness.now))
+        assert [attach.session for attach in attaches] == [session], "the client has stopped asking"
+        harness.hear(AttachResponse(session, index, state, [], []))
+        due = harness.iterate()
+    (attach,) = harness.heard(Attach)
+    assert attach.session == harness.remote.lease.session != session
+
+
 # ---------------------------------------------------------------------------------------------------------------------
 # Queries.
 

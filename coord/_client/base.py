@@ -128,6 +128,10 @@ class EngineBase(ABC):
         self._answer()
 
     @abstractmethod
+    def restart_outbox(self) -> None:
+        """Resend all unanswered commands."""
+
+    @abstractmethod
     def _end_parts(self, error: CoordError) -> None:
         """Stop the session, and fail all pending operations other than proposals."""
 

@@ -190,7 +190,7 @@ class Applier:
         meta = command.meta
         if meta.index <= self._machine.applied_index:
             return
-        before = self._machine.store.revision
+        before, protocol = self._machine.store.revision, self._machine.protocol
         try:
             self._snapshots.restore(meta)
         except StorageError as error:
@@ -201,6 +201,9 @@ class Applier:
             # The session in the replicated state stores each reply that this member has not acknowledged yet.
             if (reply := self._machine.remembered_reply(self._numbering.session, proposal.sequence)) is not None:
                 self.settle(proposal.sequence, reply)
+        if protocol < FIRST_PROTOCOL and any(proposal.sent for proposal in self._numbering.unanswered()):
+            # The session stores no rejection as too new, so only another copy of the command can get that reply.
+            self._replica.restart_outbox()
         self._own.jumped()
         self.publish()
         self._requests.jumped()

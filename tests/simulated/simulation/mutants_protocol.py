@@ -9,6 +9,7 @@ from simulated.simulation.mutation import mutant
 from simulated.simulation.scenarios_protocol import (
     a_command_that_is_resent_across_the_raise_gets_its_last_reply,
     a_new_leader_keeps_a_version_that_is_high_enough,
+    a_snapshot_skips_a_rejection_as_too_new,
     the_raise_keeps_an_uncommitted_joint_membership,
 )
 
@@ -41,5 +42,11 @@ PROTOCOL = [
         _ORIGIN,
         (Applier, "_apply", "term < self._core.term", "False"),
         scenario=a_command_that_is_resent_across_the_raise_gets_its_last_reply,
+    ),
+    mutant(
+        "a rejection as too new is lost in a snapshot",
+        _ORIGIN,
+        (Applier, "on_install", "protocol < FIRST_PROTOCOL", "False"),
+        scenario=a_snapshot_skips_a_rejection_as_too_new,
     ),
 ]

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
+from unittest.mock import patch
 
 from coord._consensus.machine import commands, replies
 from coord._consensus.raft.batch import COMMANDS, MEMBERSHIP, NOOP
@@ -101,7 +103,37 @@ def a_command_that_is_resent_across_the_raise_gets_its_last_reply(seed: int) -> 
     assert answers[0][0] == replies.OK, "reports a rejection, although the command has happened"
 
 
+def a_snapshot_skips_a_rejection_as_too_new(seed: int) -> None:
+    """The older leader has accepted the only copy of the command, and the snapshot does not have its reply."""
+    knobs, answers = quiet(older_leaders=1.0), []
+    knobs.options |= {"snapshot_entries": 10, "max_batch_bytes": 300, "session_ttl": 20.0}
+    sim = GroupSimulation(seed, knobs)
+    with sim.older_leaders.patched():
+        leader = leader_of(sim)
+        sender = next(process for process in sim.alive() if process is not leader)
+        sender.propose(commands.recall, ("lock",), answers.append)
+        until(sim, lambda: answers, "the sender has a session")
+        let_pass(sim, 1.0)
+
+        # The sender learns that the leader has accepted the command, but does not receive the entry.
+        step = sender.replica.core.step
+        with patch.object(sender.replica.core, "step", partial(_without_appends, step)):
+            sender.propose(commands.recall, ("lock",), answers.append)
+            for _ in range(20):
+                sim.write(leader, 3)
+                let_pass(sim, 0.2)
+        until(sim, lambda: sender.replica.counters.snapshots_installed, "the sender installs a snapshot")
+        until(sim, lambda: len(answers) == 2, "an answer")
+    assert replies.is_too_new(answers[1])
+
+
+def _without_appends(step, now, sender, incarnation, message):
+    if not isinstance(message, Append):
+        step(now, sender, incarnation, message)
+
+
 PROTOCOL_SCENARIOS = [
+    a_snapshot_skips_a_rejection_as_too_new,
     a_command_that_is_resent_across_the_raise_gets_its_last_reply,
     a_new_leader_raises_the_version_before_any_command,
     a_new_leader_keeps_a_version_that_is_high_enough,

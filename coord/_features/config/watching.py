@@ -74,9 +74,8 @@ class WatchOptions(NamedTuple):
 class _WatchSource:
     """Connects one watch to the current lifetime of its coordinator. The watch keeps this object alive."""
 
-    def __init__(self, caller: Caller, callback: Callable[[Event], object] | None) -> None:
-        self._caller, self._callback = caller, callback
-        self._iteration = Iteration(caller)
+    def __init__(self, caller: Caller, callback: Callable[[Event], object] | None, iteration: Iteration) -> None:
+        self._caller, self._callback, self._iteration = caller, callback, iteration
         #: None in a forked child, until it has attached.
         self._loop: Loop | None = caller.running_loop()
         self._view: GroupView = caller.view
@@ -318,13 +317,14 @@ def _open(
     if not options.exact:
         misuse.check_glob(plain(options.prefix))
     may_wait = options.timeout is None and not options.retry and not options.is_own
+    iteration = Iteration(caller)  # before the waits, during which a leader may be told to stop
     while True:
         if may_wait:
             caller.await_group(None)
         caller.running_loop()
         if options.initial and options.from_revision is None and not options.is_own:
             await_current_keys(caller, options)
-        source = _WatchSource(caller, callback)
+        source = _WatchSource(caller, callback, iteration)
         try:
             return source, source.open(options, notifier(source))
         except Unavailable as error:

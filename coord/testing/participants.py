@@ -221,7 +221,8 @@ class _ParticipantChecker:
         group.heal()
         if group["a"] not in group.running:
             group.restart("a")
-        group["a"].config.get(key, None, linearizable=True, timeout=_RECOVERY_SECONDS)  # waits until it has a leader
+        # Unlike a read, a write also waits for the commands that the member could not send during the fault.
+        group["a"].config.put("reached", True, timeout=_RECOVERY_SECONDS)
         outcome = _FaultOutcome(where, tx.id, key, reported)
         with self.connected() as observer:
             for _ in range(round(_RECOVERY_SECONDS / _GRACE)):

@@ -120,9 +120,10 @@ def test_from_revision_is_inclusive(cfg):
 def test_a_future_revision_is_waited_for(cfg):
     revision = cfg.put("k", 0)
     with cfg.watch(from_revision=revision + 2, conflate=False) as watch:
-        for number in range(1, 4):
-            cfg["k"] = number
-        assert [event.value for event in take(watch, 2)] == [2, 3]
+        # coord's own writes take revisions too, so the first put may already be the awaited revision.
+        written = [(cfg.put("k", number), number) for number in range(1, 4)]
+        expected = [write for write in written if write[0] >= revision + 2]
+        assert [(event.revision, event.value) for event in take(watch, len(expected))] == expected
 
 
 NO_REVISIONS = [0, -1, "1", 1.0, True, 2**70]

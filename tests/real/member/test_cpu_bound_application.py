@@ -57,7 +57,7 @@ class LoopStub:
 
     def __init__(self, lowered_by, in_flight):
         self._many, self._flooded, self._due, self._next_beat, self.beat = False, False, math.inf, math.inf, 1.0
-        self._fork_guard = SimpleNamespace(lock=nullcontext())
+        self._fork_guard, self._iterations_started = SimpleNamespace(lock=nullcontext()), 0
         self._engine = SimpleNamespace(in_flight=in_flight, idle_until=None, counters=SimpleNamespace(busy=0.0))
         self.at_work, self.asleep, self._lowered_by = [], [], lowered_by
 

@@ -15,9 +15,11 @@ def test_owners_returns_within_its_timeout():
         shards = deployment.observer.shards("mail", count=64)
         assert shards.owners() == dict.fromkeys(range(64), worker.name)
         started = deployment.now
+        shards.owners()
+        timeout, started = 0.75 * (deployment.now - started), deployment.now
         with pytest.raises(coord.Unavailable):
-            shards.owners(timeout=0.05)  # enough for each query, but not for all
-        assert deployment.now - started == pytest.approx(0.05, abs=0.005)
+            shards.owners(timeout=timeout)  # enough for each query, but not for all
+        assert deployment.now - started == pytest.approx(timeout, rel=0.1)
 
 
 def test_close_logs_each_stuck_function_with_the_total_time_waited(caplog):

@@ -12,7 +12,7 @@ import hashlib
 from coord._consensus.wire.client_messages import INSTANCE_DIGITS
 
 #: The length of a tag. 30 bits are enough, because only listed keys can connect, and the tag also depends on a random
-#: instance, so nobody can prepare a matching key.
+#: instance, so no client can prepare a matching key.
 TAG_LENGTH = 6
 
 

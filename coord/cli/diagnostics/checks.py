@@ -40,6 +40,7 @@ from coord._platform.sockets import bind_exclusively
 from coord._platform.users import current_user, other_owner
 from coord._version import __version__
 from coord.cli.connection.takeover import is_shared
+from coord.cli.diagnostics.delay_options import options_for_delay
 from coord.cli.diagnostics.measure import (
     ProbeResult,
     arguments_of,
@@ -419,12 +420,9 @@ def check_timeouts(setup: MemberSetup, disk: float, lag: float, round_trip: floa
         is_measured = disk > 0 and setup.control_error is None
         fix = "The disk or the member could not be measured. Fix that problem, and run this command again."
         return warn_unless("timeouts", is_measured, found, why, fix)
-    wanted = math.ceil(100 * answer) / 10
-    fix = (
-        "Find the cause of the delay, or start all members with "
-        f"--option election_timeout=[{wanted:g},{2 * wanted:g}] "
-        f"--option session_ttl={max(setup.options.session_ttl, math.ceil(4 * wanted + 2)):g}"
-    )
+    fix = "Find the cause of the delay."
+    if options := options_for_delay(setup.options, answer):
+        fix += f" If it has to stay, restart all members with these additions to COORD_OPTIONS: {options}"
     return Finding("timeouts", ERROR if shortest < 2 * answer else WARNING, found, why, fix)
 
 

@@ -16,13 +16,15 @@ from coord._consensus.advice import Deployment, deployment_of
 from coord._consensus.raft.membership import is_long, is_name, membership_of
 from coord._consensus.raft.membership_changes import fits
 from coord._consensus.security.keys import Keys, check_keys
+from coord._consensus.storage.directory import DamagedIdentity, read_identity
+from coord._consensus.storage.files import OsFiles
 from coord._logs.logs import Log
 from coord._member.seeds import Seeds
 from coord._platform.containers import ephemeral_platform
 from coord._platform.dns import Lookup
 from coord._settings import variables
 from coord._text.strings import shortened, split_list
-from coord.errors import ConfigurationError
+from coord.errors import ConfigurationError, IdentityError
 from coord.metrics.default_registry import GLOBAL_REGISTRY, Registry, Unset
 from coord.options import Options
 from coord.peer_list import MEMBERS_MAX, DnsName
@@ -111,7 +113,12 @@ def configured_deployment(config: MemberConfig) -> Deployment:
 
 
 def check_members(
-    name: str | None, bind: str | None, advertise: str | None, group: str, peers: Mapping[str, str] | None
+    name: str | None,
+    bind: str | None,
+    advertise: str | None,
+    group: str,
+    peers: Mapping[str, str] | None,
+    data_dir: str | None = None,
 ) -> dict[str, str]:
     """Validate the arguments, and return all members' addresses by name, including this member's advertised address."""
     check_group(group)
@@ -137,9 +144,8 @@ def check_members(
             raise ConfigurationError(f"peers: {peer!r} is not a valid name. Use 1 to 253 visible ASCII characters.")
         parse_peer(address, f"peers[{peer!r}]")
     if own not in peers:
-        raise ConfigurationError(
-            f"peers does not name this member, {own!r}. It lists {_list(peers)}. Include all members in peers=."
-        )
+        remedy = _how_to_match_peers(own, data_dir)
+        raise ConfigurationError(f"peers does not name this member, {own!r}. It lists {_list(peers)}. {remedy}")
     if len(set(peers.values())) != len(peers):
         twice = sorted({address for address in peers.values() if list(peers.values()).count(address) > 1})
         raise ConfigurationError(
@@ -154,6 +160,22 @@ def check_members(
             f"bind is missing, so the other members cannot connect. Try bind={_suggested_bind(peers[own])!r}."
         )
     return {**peers, own: advertise or peers[own]}
+
+
+def _how_to_match_peers(name: str, data_dir: str | None) -> str:
+    """Return the remedy for a name that the peers lack. Only the data directory shows which of the two is wrong."""
+    try:
+        stored = None if data_dir is None else read_identity(OsFiles(), data_dir)
+    except (OSError, DamagedIdentity, IdentityError):
+        stored = None
+    if stored is None:
+        return "Correct the name, or include all members in peers=."
+    if stored.name == name:
+        return "Include all members in peers=."
+    return (
+        f"The data directory {data_dir!r} belongs to member {stored.name!r}, and a member cannot be renamed. "
+        f"Set the name to {stored.name!r}."
+    )
 
 
 def _suggested_bind(dialled: str) -> str:

@@ -22,6 +22,7 @@ from coord._features.jobs.sets.handle import ScheduleItem, ScheduleSet
 from coord._features.locks.hold import Hold
 from coord._features.locks.lock import Holder, Lock, LockInfo, WaiterInfo
 from coord._features.pickles import exported_by, publish
+from coord._features.problem import Problem
 from coord._features.recipes.barrier import Barrier, DoubleBarrier
 from coord._features.recipes.counter import Counter
 from coord._features.recipes.party import Party
@@ -125,6 +126,7 @@ __all__ = [
     "Participant",
     "Party",
     "PermanentError",
+    "Problem",
     "QueueFull",
     "QuotaExceeded",
     "Register",

@@ -33,7 +33,7 @@ SECTIONS = [
     (
         "Entry points",
         "The methods of `Coordinator` for jobs, locks and other features are on [each topic's page](api.md).",
-        "from_env open connect Node Client Coordinator Status Keys",
+        "from_env open connect Node Client Coordinator Status Problem Keys",
     ),
     (
         "Jobs",

@@ -20,6 +20,7 @@ from coord._features.dashboard.job_cache import JOB_CACHE, Listing
 from coord._features.dashboard.job_rows import job_details, job_row
 from coord._features.elections.local_leader import LocalHost, ReadHolders, why_not_elected
 from coord._features.jobs.records import timestamp
+from coord._features.problem import Problem
 from coord._member.replica import Replica, member_of
 from coord._member.status import OLD_SECONDS
 from coord._platform.clock import clock
@@ -110,6 +111,10 @@ class Health(ABC):
         Unlike the `metrics=` port, the result contains error messages and the names of config keys.
         """
         return json.dumps(self._overview(PROBE_SECONDS))
+
+    def problems(self) -> list[Problem]:
+        """Return the `problems` of `report`: up to 50, worst first. An outage is a problem, and raises no error."""
+        return [Problem(**row) for row in self._overview(PROBE_SECONDS)["problems"]]
 
     def _page_report(self, redact: bool) -> str:
         """Return the content of `report.json`."""

@@ -7,6 +7,7 @@ from functools import partial
 
 from coord._features import cluster, health
 from coord._features.calls.status import LeaderChange, Member
+from coord._features.problem import Problem
 from coord._platform.event_loops import outcome_of
 from coord.aio.bridge import Bridge, spawn
 
@@ -91,3 +92,7 @@ class Health:
     async def report(self) -> str:
         """Return the data for the dashboard, as JSON."""
         return await outcome_of(spawn(self.sync.report))
+
+    async def problems(self) -> list[Problem]:
+        """Return the `problems` of `report`: up to 50, worst first. An outage is a problem, and raises no error."""
+        return await outcome_of(spawn(self.sync.problems))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import socket
+from dataclasses import asdict
 
 import pytest
 
@@ -47,6 +48,20 @@ def test_the_report_is_json(here):
     assert report["age"] >= 0 and report["applied_index"] > 0
 
 
+def test_the_problems_of_the_report_are_objects(here, other, prefix):
+    health, name = here.health(), f"{prefix}nightly"
+    job = other.once(name, key="k")(lambda: None)
+    job()
+    job.pause()
+    (problem,) = until(lambda: [one for one in health.problems() if one.name == name], "the problem")
+    assert isinstance(problem, coord.Problem)
+    assert (problem.kind, problem.severity, problem.scope) == ("paused", "notice", "group")
+    (row,) = until(lambda: [one for one in json.loads(health.report())["problems"] if one["name"] == name], "its row")
+    assert asdict(problem).keys() == row.keys() and problem.remedy == row["remedy"]
+    job.resume()
+    until(lambda: name not in [one.name for one in health.problems()], "the end of the problem")
+
+
 @pytest.mark.not_on("single", "from_env")
 def test_leads_names_the_leader(entry, here):
     external = "the leader is an etcd server" if entry.is_etcd else "a group in PostgreSQL has no leader"
@@ -59,11 +74,13 @@ def test_health_before_the_start_and_after_the_stop(entry, create):
     assert health.alive() == ""
     assert "not started" in health.ready() and "not started" in health.leads(), "a probe started the coordinator"
     assert "not started" in json.loads(health.report())["problem"]
+    assert [problem.kind for problem in health.problems()] == ["unreachable"]
     with here:
         until(lambda: health.ready() == "", "readiness")
         if not entry.is_client:
             until(lambda: health.leads() == "", "the leadership of its member")
     assert all("stopped" in reason for reason in (health.alive(), health.ready(), health.leads()))
+    until(lambda: any("stopped" in problem.text for problem in health.problems()), "the end of the cached report")
     with pytest.raises(coord.ClosedError):
         here.wait_ready()
 

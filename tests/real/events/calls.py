@@ -60,6 +60,7 @@ CALLS = [
     Call("Health.ready", lambda s: s.here.health().ready()),
     Call("Health.leads", lambda s: s.here.health().leads()),
     Call("Health.report", lambda s: s.here.health().report()),
+    Call("Health.problems", lambda s: s.here.health().problems()),
 
     Call("ConfigMap.get", lambda s, **t: s.config.get(s.name, **t)),
     Call("ConfigMap.get (linearizable)", lambda s, **t: s.config.get(s.name, linearizable=True, **t)),

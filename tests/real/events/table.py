@@ -30,7 +30,7 @@ class Exempt:
 
 
 _PROBE = "A health check reports an outage within a second, and raises no error."
-_PROBES = ["Health.alive", "Health.ready", "Health.leads", "Health.report"]
+_PROBES = ["Health.alive", "Health.ready", "Health.leads", "Health.report", "Health.problems"]
 _WATCHES = ["ConfigMap.watch Watch.__enter__ Watch.__await__", "ConfigMap.watch (with a callback)", "Party.watch"]
 _OBSERVE = "Election.observe Observation.__enter__ Observation.__await__"
 

@@ -1,0 +1,23 @@
+"""The public form of a problem, which `Health.problems` returns."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+
+@dataclass(slots=True, frozen=True)
+class Problem:
+    """Something in the group that needs attention, as listed by `health().problems()` and `coord status`."""
+
+    #: One of the kinds in docs/operations/problems.md, such as "failing" or "member down".
+    kind: str
+    #: The job, election, lock, member or group that has the problem.
+    name: str
+    #: A description of the state. It can contain the application's error messages.
+    text: str
+    #: What to do about the problem. It can be empty.
+    remedy: str
+    #: "critical" if no write succeeds within `scope`, "notice" if usually no action is needed, and otherwise "warning".
+    severity: str
+    #: Whose state the problem describes: "process", "host" or "group".
+    scope: str

@@ -98,6 +98,7 @@ def test_ls(at: tuple[str, str], journal: Journal, hold: LockRun) -> None:
     (held,) = lock.pop("holders")
     assert lock == {"name": "ls/a", "mode": "exclusive", "permits": 1, "waiting": 1, "delayed_s": 0.0}
     assert held.pop("held_s") >= 0
+    assert held.pop("lock_delay_s") > 0
     assert 0 < held.pop("revision") < held["token"]
     assert int(held.pop("session"), 16) > 0
     assert held.pop("pid") == (holder.process.pid if sys.platform == "linux" else None)

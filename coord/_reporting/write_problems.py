@@ -16,7 +16,7 @@ from coord._reporting.facts import Facts
 from coord._reporting.problem_kinds import CRITICAL, GROUP, PROCESS, WARNING, Problem, Subject
 from coord._reporting.quota_rows import QuotaRow
 
-_DELETE_KEYS = "Delete unneeded keys"
+_DELETE_KEYS = "Find unneeded keys with `coord ls` and delete them with `coord delete --prefix PREFIX`"
 #: By option: what fails at the limit, and how to make room.
 _QUOTAS = {
     "max_state_bytes": ("new keys and larger values", _DELETE_KEYS),

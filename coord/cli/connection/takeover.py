@@ -33,7 +33,7 @@ _READS = frozenset(
     write_limits locks elections sessions transactions transaction register_get registers hash""".split()  # noqa: SIM905
 )
 #: The operations that make at most one write. If they fail with ClosedError, they had no effect.
-_ATOMIC = frozenset(("put", "delete", "delete_together", "commit", "write_settings", "revoke"))
+_ATOMIC = frozenset(("put", "delete", "delete_keys", "delete_together", "commit", "write_settings", "revoke"))
 #: The remaining operations that change nothing. They can be repeated until their first item has arrived.
 _STREAMS = frozenset(("watch", "snapshot", "move_keys"))
 

@@ -74,6 +74,15 @@ def write_keys(here):
     here.config["ls/\x1b[2J"] = "x"
 
 
+def write_many_keys(here):
+    """Write more keys than one transaction can delete."""
+    for future in [here.config.put_async(f"cache/{number}", number) for number in range(200)]:
+        future.result()
+    here.config.put("cache/expiring", 1, ttl=600)
+    here.config.put("cache/ephemeral", 1, ephemeral=True)
+    here.config["cached"] = here.config["coord/test/key"] = 1
+
+
 def fail_once(here):
     divisors = [1, 1, 1, 0]
     declare(here, lambda: 1 / divisors.pop(), tz="Asia/Tokyo")
@@ -105,6 +114,7 @@ RUNS = "NAME KEY STATE TRIES BY BEGAN TOOK ERROR"
 LOCKS = "NAME MODE PERMITS OWNER TOKEN SLOT HELD WAITING DELAYED"
 BUSY = "lock 'mail' was not granted in time: held by 'web' (token <token>, for *"
 ENDS = "the session of web will end within 60 s; it holds billing, mail"
+PASSES = "will pass on within about 120 s (the session TTL of 60 s plus the lock-delay of 60 s)"
 STATUS = (
     "failing: bills: The last attempt failed: ZeroDivisionError*\n\ngroup <group> ...\n\n"
     "ELECTION LEADER CANDIDATES LAST FAILURE\nbeat web - -"
@@ -158,6 +168,20 @@ TABLE = {
             fails("watch --from-revision 0 --timeout 60", 2, "from_revision=0 is invalid.*"),
         ],
         write_keys,
+    ),
+    "prefix": Scenario(
+        [
+            fails("delete --prefix ''", 2, "An empty prefix would delete every key. Nothing was deleted.*"),
+            fails("delete --prefix co", 2, "The prefix 'co' also covers coord's own keys*"),
+            fails("delete --prefix cache/ --previous", 2, "--previous and --if-revision apply to one key*"),
+            fails("delete --prefix cache/ --if-revision 0", 2, "--previous and --if-revision apply to one key*"),
+            Row("delete --prefix cache/*", "deleted 0 keys *", err="coord: The prefix is not a pattern*"),
+            Row("delete --prefix cache/", "deleted 202 keys with the prefix 'cache/'"),
+            Row("delete cache/ --prefix -o json", '{"prefix": "cache/", "deleted": 0}'),
+            Row("ls", "cached"),
+            Row("delete --prefix coord/test/", "deleted 1 key with the prefix 'coord/test/'"),
+        ],
+        write_many_keys,
     ),
     "job": Scenario(
         [
@@ -237,11 +261,11 @@ TABLE = {
                 '"keys": 0, "serves": []}*]',
             ),
             fails("session end absent", 1, "No session matches 'absent'.*"),
-            Row("session end <id>", ENDS),
+            Row("session end <id>", f"{ENDS}\nits locks {PASSES}"),
         ],
         hold_locks,
     ),
-    "release": Scenario([Row("lock release billing", ENDS)], hold_locks),
+    "release": Scenario([Row("lock release billing", f"{ENDS}\nlock 'billing' {PASSES}")], hold_locks),
     "no-revocation": Scenario(
         [fails("lock release mail --keep-session", 1, "A single hold cannot be ended on etcd*")], hold_locks, ("etcd",)
     ),
@@ -505,7 +529,10 @@ def test_keep_session_ends_only_one_lock(group):
     billing, mail = hold_locks(group.here)
     token = billing.token
     said = output("lock", "release", "billing", "--keep-session", *group.flags)
-    assert said == f"the hold of web with token {token} was revoked\n"
+    assert said.splitlines() == [
+        f"the hold of web with token {token} was revoked",
+        "lock 'billing' " + PASSES.replace("within", "as soon as its holder confirms the loss, and otherwise within"),
+    ]
     assert group.here.lock("billing").acquire(timeout=MAX_WAIT)
     assert billing.lost.is_set() and mail.held()
 
@@ -514,7 +541,8 @@ def test_keep_session_ends_only_one_lock(group):
 def test_release_takes_all_locks_from_a_worker_that_hangs(group):
     hung = group.connect("hung", replace(STEADY, session_ttl=5.0))
     holds = [hung.lock(name, lock_delay=0).acquire() for name in ("billing", "mail")]
-    assert "it holds billing, mail" in output("lock", "release", "billing", *group.flags)
+    said = output("lock", "release", "billing", *group.flags)
+    assert "it holds billing, mail" in said and "lock 'billing' will pass on within about 5 s" in said
     assert all(hold.lost.wait(MAX_WAIT) for hold in holds)
     assert group.here.lock("billing").acquire(timeout=MAX_WAIT)
 

@@ -10,7 +10,7 @@ from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.state_machine import Machine
 from coord._consensus.wire.owner_names import shown
 from coord._records import shard_layout
-from coord._records.names import NameKind, parse_lock
+from coord._records.names import ELECTION, NameKind, parse_lock
 from coord._records.timetable import SERVING
 
 
@@ -22,9 +22,14 @@ def session_rows(machine: Machine, limit: int | None = None) -> list[SessionRow]
 def session_row(machine: Machine, id: int) -> SessionRow:
     session = machine.sessions[id]
     held = sorted(name for request, name in session.requests.items() if machine.locks.hold(id, request))
-    waiting = len(session.requests) - len(held)
+    waiting = count_locks(session.requests.values()) - count_locks(held)
     serves = served_work(session.requests.values(), session.keys)
     return SessionRow(id, shown(session.owner), session.ttl / NANOSECONDS, held, waiting, len(session.keys), serves)
+
+
+def count_locks(names: Iterable[str]) -> int:
+    """Count the lock names that do not belong to an election. A standby waits for its election indefinitely."""
+    return sum(not name.startswith(ELECTION) for name in names)
 
 
 def served_work(locks: Iterable[str], keys: Collection[str]) -> list[str]:

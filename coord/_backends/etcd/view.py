@@ -45,7 +45,7 @@ from coord._features.calls.remote_view import is_valid_key_text
 from coord._features.running import lost_terms
 from coord._platform.threads import copy_error
 from coord._records.leader_function import function_value
-from coord._reporting.sessions import served_work
+from coord._reporting.sessions import count_locks, served_work
 from coord._reporting.state_report import LockView
 from coord.errors import CoordError, IdentityError, Unavailable
 
@@ -240,7 +240,7 @@ class EtcdView:
                 held = sorted(one.name for one in requests[id] if isinstance(one, HoldRecord))
                 serves = served_work([one.name for one in requests[id]], keys)
                 if ttl := float(lease.get("grantedTTL", 0)):
-                    waiting = len(requests[id]) - len(held)
+                    waiting = count_locks(one.name for one in requests[id]) - count_locks(held)
                     rows.append(SessionRow(id, shown(owner), ttl, held, waiting, len(keys), serves))
         return rows
 

@@ -62,7 +62,7 @@ def test_the_application_comes_first(here, workdir, address, terminal: StartTerm
     rows = {line.split()[0]: " ".join(line.split()) for line in lines if line}
     assert rows["report"].startswith("report failing 2001-09-")
     assert rows["nightly"].startswith("nightly scheduled - ") and rows["nightly"].endswith("0 2 29 2 * (UTC)")
-    assert rows["web"] == "web 1 0 schedules, leads election 'mail'"
+    assert rows["web"] == "web 0 0 schedules, leads election 'mail'"
     assert rows["group"] == FOOTER
 
 

@@ -243,7 +243,7 @@ class ThreeMembers(Deployment):
         except coord.CoordError:
             return False
         with ControlClient(control_address(None, str(self.data_dir))) as client:
-            return not any(row["locks"] or row["waiting"] or row["keys"] for row in sessions(client))
+            return not any(row["locks"] or row["waiting"] or row["keys"] or row["serves"] for row in sessions(client))
 
 
 class Server(Deployment):

@@ -56,6 +56,6 @@ def test_only_waiting_for_a_lock_is_a_problem(here, connect, monkeypatch):
             counts = {
                 row["owner"]: (row["locks_held"], row["locks_awaited"], row["requests"]) for row in report["sessions"]
             }
-            assert (counts[here.name], counts["other"]) == ((2, 0, 2), (0, 2, 2))
+            assert (counts[here.name], counts["other"]) == ((1, 0, 2), (0, 1, 2))
     for waiter in waiters:
         waiter.join()

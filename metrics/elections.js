@@ -6,7 +6,9 @@
 const transfers = new Map();
 
 function transferForm(election) {
-  const result = transfers.get(election.name);
+  const [leader] = election.holders;
+  const state = {leader: leader?.owner, token: leader?.token_text};
+  const result = currentResult(transfers, election.name, state, data.report.readAt);
   const isPossible = election.holders.length > 0 && election.queue.length > 0;
   if (!data.session?.actions || election.name.startsWith("shards:") || !(isPossible || result)) return null;
   const candidates = [...new Set(election.queue.map(candidate => candidate.owner))].sort(NAMES.compare);
@@ -16,14 +18,14 @@ function transferForm(election) {
         h("option", {value: ""}, "any candidate"),
         candidates.map(owner => h("option", {value: owner, "data-key": owner}, owner))),
       h("button", {type: "submit", "aria-disabled": String(!isPossible || Boolean(result?.isPending))}, "Transfer")),
-    h("p", {class: `result ${result?.tone ?? ""}`, role: "status"}, result?.text));
+    resultLine(result));
 }
 
 async function transferElection(button) {
   if (button.getAttribute("aria-disabled") === "true") return;
   const name = button.form.dataset.election;
   const to = button.form.elements.to.value || null;
-  transfers.set(name, {text: "Working…", tone: "dim", isPending: true});
+  transfers.set(name, PENDING);
   render();
   transfers.set(name, await sendAction({action: "transfer", name, to}));
   render();

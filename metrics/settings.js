@@ -14,7 +14,8 @@ const editor = {
 
 async function loadSettings() {
   try {
-    editor.listing = await request("coord-settings.json");
+    const readAt = performance.now();
+    editor.listing = {...await request("coord-settings.json"), readAt};
     editor.failure = "";
   } catch (error) {
     editor.failure = `Cannot load the settings. ${error.message}`;
@@ -34,7 +35,7 @@ function settingField({key, type, text}, draft, isPending) {
 
 function settingRow(stored) {
   const draft = editor.drafts.get(stored.key);
-  const result = editor.results.get(stored.key);
+  const result = currentResult(editor.results, stored.key, {revision: stored.revision}, editor.listing.readAt);
   const row = draft?.row ?? stored;
   const isOutdated = row.revision !== stored.revision && !result?.isPending;
   const button = (value, label) => h("button", {type: "button", value, "data-key": value}, label);
@@ -46,7 +47,7 @@ function settingRow(stored) {
       isOutdated && h("div", {class: "warn"}, "Another client has changed the value to:", h("pre", {}, stored.text ?? "(too large to show)")),
       draft && h("p", {class: "actions", "data-key": "actions"}, button("save", "Save"), button("discard", "Discard"),
         isOutdated && row.type === stored.type && button("overwrite", "Overwrite")),
-      h("p", {class: `result ${result?.tone ?? ""}`, role: "status"}, withCode(result?.text ?? "")))));
+      resultLine(result, withCode))));
 }
 
 function settingsSection() {
@@ -74,9 +75,9 @@ async function saveSetting({key, revision}, text) {
   try {
     const headers = {"Content-Type": "application/json", "X-Coord-Token": (await request("session.json")).token};
     const reply = await request("coord-setting", {method: "POST", headers, body: JSON.stringify({key, revision, text})}, 60);
-    result = {text: reply.message, tone: "good"};
+    result = ended(reply.message, "good", reply.state);
   } catch (error) {
-    result = {text: error.message + (error.isUnanswered ? " Check whether the value was saved." : ""), tone: "bad"};
+    result = ended(error.message + (error.isUnanswered ? " Check whether the value was saved." : ""), "bad");
   }
   await loading;  // this load may have started before the write
   await refresh();

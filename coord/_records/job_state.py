@@ -7,6 +7,7 @@ different machines, so they decide only between records of earlier releases that
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from hashlib import sha256
 from operator import attrgetter
 from types import MappingProxyType
 from typing import NamedTuple
@@ -28,6 +29,20 @@ class JobHolder(NamedTuple):
     revision: int
     #: With `lock_per_key`: the holders of the keys' own locks, by `key_job`.
     keys: Mapping[str, JobHolder] = MappingProxyType({})
+
+
+def exclusive_holders(name: str, holder: JobHolder) -> Mapping[str, JobHolder]:
+    """Return a holder for each run in progress of the job `name`, by the `job_of_lock` of the run's own lock."""
+    return holder.keys or {name: holder}
+
+
+def run_id(lock: str, holder: JobHolder) -> str:
+    """Return a text that identifies a run in progress, given an item of `exclusive_holders`.
+
+    In every release, each attempt acquires the lock again, and so gets a new token. Locks that are granted together
+    have the same token.
+    """
+    return sha256(f"{holder.session} {holder.token} {lock}".encode()).hexdigest()[:24]
 
 
 def holders_by_job(holders: Iterable[tuple[str, JobHolder]]) -> dict[str, JobHolder]:

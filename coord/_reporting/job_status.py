@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from coord._consensus.wire.owner_names import shown
 from coord._records.job_attempts import Attempt
@@ -26,6 +27,16 @@ from coord._text.strings import first_line
 
 #: A schedule is shown as overdue only after this many seconds, because every run starts slightly after its due time.
 LATE_SECONDS = 5
+
+
+class ActiveRun(NamedTuple):
+    """A run that holds its lock. It may not have a record."""
+
+    #: See `run_id`.
+    id: str
+    worker: str
+    #: With `lock_per_key`, the run's key, or the digest of a long key that has no record. Otherwise None.
+    key: str | None
 
 
 @dataclass(slots=True)
@@ -50,6 +61,8 @@ class JobStatus:
     item: StoredSchedule | None = None
     #: The time for which `state` was derived.
     as_of: float = field(default=0.0, compare=False)
+    #: The oldest first. Only `coord._features.jobs.listing` sets this.
+    active: list[ActiveRun] = field(default_factory=list, compare=False)
 
     @property
     def keys(self) -> KeyCounts | None:

@@ -161,8 +161,8 @@ class Mount:
             return message(400, str(error))
         outcome = "saved"
         try:
-            apply_edit(caller_of(self._here), edit)
-            response = message(200, "Saved.")
+            revision = apply_edit(caller_of(self._here), edit)
+            response = json_response(200, json.dumps({"message": "Saved.", "state": {"revision": str(revision)}}))
         except (ValueError, CoordError) as error:
             outcome = type(error).__name__  # the error's text may quote a part of the value
             response = _edit_failure(error)

@@ -11,8 +11,11 @@ from coord._features.config.settings import Setting, is_setting
 from coord.errors import Conflict
 
 
-def write_settings(caller: Caller, changes: Sequence[Setting], timeout: float) -> None:
-    """Apply `changes` atomically. Raises Conflict if a key has another revision, or is not a setting."""
+def write_settings(caller: Caller, changes: Sequence[Setting], timeout: float) -> int:
+    """Apply `changes` atomically, and return the revision.
+
+    Raises Conflict if a key has another revision, or is not a setting.
+    """
     reader = caller.config_as_of(True, timeout)
     with ConfigMap(caller).transaction(timeout=timeout) as transaction:
         for key, value, revision in changes:
@@ -24,3 +27,4 @@ def write_settings(caller: Caller, changes: Sequence[Setting], timeout: float) -
                 transaction.delete(key)
             else:
                 transaction.put(key, decode_value(value))
+        return transaction.commit()

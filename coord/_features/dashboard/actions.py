@@ -50,6 +50,10 @@ class Action(NamedTuple):
     item: str | None = None
     #: The due time to run, in ISO 8601.
     due: str | None = None
+    #: The `run_id` of the run to cancel.
+    run: str | None = None
+    #: The start of the pause to end, as a Unix timestamp.
+    since: float | None = None
 
     @property
     def job(self) -> str:
@@ -68,7 +72,7 @@ def parse_action(body: bytes) -> Action:
     except (ValueError, TypeError, AttributeError, RecursionError):
         raise ValueError(
             'The body is invalid. Send a JSON object with "action" and "name". Only "reason", "duration", "again", '
-            '"item", "due" and "to" may be added.'
+            '"item", "due", "run", "since" and "to" may be added.'
         ) from None
     if action.action not in (known := [*_ACTIONS, _TRANSFER]):
         raise ValueError(f"The action {action.action!r:.50} is unknown. Send one of: {', '.join(known)}.")
@@ -84,6 +88,12 @@ def parse_action(body: bytes) -> Action:
             raise ValueError('Only "run" and "cancel" accept "item".')
     if _due_of(action) is not None and action.action != "run":
         raise ValueError('Only "run" accepts "due".')
+    if action.action == "cancel" and not isinstance(action.run, str):
+        raise ValueError('The request does not name the "run" to cancel. Nothing was changed. Reload the page.')
+    if action.run is not None and action.action != "cancel":
+        raise ValueError('Only "cancel" accepts "run".')
+    if action.since is not None and (action.action != "resume" or type(action.since) not in (int, float)):
+        raise ValueError('Only "resume" accepts "since", which must be a number.')
     check_duration("duration", action.duration)
     reason = action.reason
     if (
@@ -107,12 +117,16 @@ def _due_of(action: Action) -> datetime | None:
 
 
 def perform(caller: Caller, action: Action, user: str) -> Reply:
-    """Perform the action, and return a reply with a `message`. Blocks for a few seconds, and raises CoordError."""
+    """Perform the action, and return a reply with a `message`. Blocks for a few seconds, and raises CoordError.
+
+    If the message describes a state, the reply has that `state` too. The page shows the message only while it lasts.
+    """
     caller.await_start(_SECONDS)
     if action.action == _TRANSFER:
         store = CoordinatorStore(caller, timeout=_SECONDS)
         lookup = partial(list_elections, caller, timeout=_SECONDS)
-        return {"message": transfer(store, lookup, action.name, action.to, _TRANSFER_SECONDS).describe()}
+        handover = transfer(store, lookup, action.name, action.to, _TRANSFER_SECONDS)
+        return {"message": handover.describe(), "state": {"leader": handover.leader}}
     store = CoordinatorStore(caller)
     store.deadline = store.clock() + _SECONDS
     job = list_jobs(store, action.name).get(action.name)
@@ -139,22 +153,26 @@ class _Request(NamedTuple):
 
 def _pause(request: _Request) -> Reply:
     _, store, action, job, user = request
-    operations.pause(store, action.name, user, action.duration, action.reason)
-    run = f" Its run in {job.summary.by} continues." if job.summary and job.summary.state == RUNNING else ""
+    pause = operations.pause(store, action.name, user, action.duration, action.reason, replace=False)
+    run = f" Its run in {job.summary.by} was not cancelled." if job.summary and job.summary.state == RUNNING else ""
     if job.set is not None:
-        run = " Its runs in progress continue." if job.set.counts[RUNNING] else ""
-    return {"message": f"{action.name} is paused.{run}"}
+        run = " Its runs in progress were not cancelled." if job.set.counts[RUNNING] else ""
+    return {"message": f"{action.name} is paused.{run}", "state": {"paused_since": pause.since}}
 
 
 def _resume(request: _Request) -> Reply:
     name = request.action.name
-    is_resumed = operations.resume(request.store, name, request.user)
-    return {"message": f"{name} was resumed." if is_resumed else f"{name} was not paused."}
+    is_resumed = operations.resume(request.store, name, request.user, request.action.since)
+    message = f"{name} was resumed." if is_resumed else f"{name} was not paused."
+    return {"message": message, "state": {"paused_since": None}}
 
 
 def _cancel(request: _Request) -> Reply:
-    name = shown_job(request.action.job, quoted=False)
-    worker = operations.cancel(request.store, request.action.job, request.user).worker
+    _, store, action, _, user = request
+    name = shown_job(action.job, quoted=False)
+    worker, key = operations.cancel(store, action.job, user, run=action.run)
+    if key:
+        name += f" for {key!r}"
     return {
         "message": f"The run of {name} in {worker} was cancelled, and counts as failed. A regular function is not "
         "interrupted, but it has lost the job's lock."

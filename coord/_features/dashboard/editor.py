@@ -86,8 +86,11 @@ def parse_edit(body: bytes, prefix: str) -> Edit:
     raise ValueError(f'The body is invalid. Send the strings "key" (under {prefix!r}), "revision" and "text" as JSON.')
 
 
-def apply_edit(caller: Caller, edit: Edit) -> None:
-    """Store the text with the key's current type. Raises ValueError, Conflict or another CoordError."""
+def apply_edit(caller: Caller, edit: Edit) -> int:
+    """Store the text with the key's current type, and return the revision.
+
+    Raises ValueError, Conflict or another CoordError.
+    """
     record = caller.config_as_of(True, _SECONDS).get(edit.key)
     if record is None or str(record.revision) != edit.revision or not is_setting(edit.key, record):
         raise Conflict(f"{edit.key!r} has changed", key=edit.key)
@@ -100,7 +103,7 @@ def apply_edit(caller: Caller, edit: Edit) -> None:
             f"Enter {'other text' if _is_plain(old) else _EXPECTED[type(old)]}, "
             "or change the type with `coord put --json`."
         ) from None
-    write_settings(caller, [Setting(edit.key, encoded, record.revision)], _SECONDS)
+    return write_settings(caller, [Setting(edit.key, encoded, record.revision)], _SECONDS)
 
 
 def _detail(error: Exception) -> str:

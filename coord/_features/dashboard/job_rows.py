@@ -72,13 +72,18 @@ def item_row(name: str, job: JobStatus) -> dict[str, Any]:
 
 def job_details(job: JobStatus, now: float, tracebacks: bool) -> dict[str, Any]:
     """Return the fields that `job.json` has in addition to those of `job_row`."""
-    details = {"attempts": [attempt_row(attempt, now, tracebacks) for attempt in job.attempts]}
+    details = {"attempts": [attempt_row(attempt, now, tracebacks) for attempt in job.attempts], **_active(job)}
     if job.set is not None:
         details["items"] = [
-            item_row(name, item) | {"traceback": item.attempts[0].traceback if tracebacks and item.attempts else None}
+            item_row(name, item)
+            | {"traceback": item.attempts[0].traceback if tracebacks and item.attempts else None, **_active(item)}
             for name, item in job.items.items()
         ]
     return details
+
+
+def _active(job: JobStatus) -> dict[str, list[dict[str, Any]]]:
+    return {"active": [run._asdict() for run in job.active]} if job.active else {}
 
 
 def _no_retry(job: JobStatus, now: float) -> dict[str, str]:

@@ -18,10 +18,10 @@ from coord._features.jobs.store import JobSource
 from coord._records.job_attempts import Attempt, PlacedAttempt, newest_first, placed_attempts
 from coord._records.job_items import ANNOUNCED
 from coord._records.job_pause import Pause, is_pause_path, last_pauses, marks_prefix, paused_job, read_pause
-from coord._records.job_state import JobHolder, StoredRun, job_state, latest_run, read_run
+from coord._records.job_state import JobHolder, StoredRun, exclusive_holders, job_state, latest_run, read_run, run_id
 from coord._records.job_summary import INTERRUPTED, JobSummary
 from coord._records.key_failures import KeyResult, key_results, latest_results, with_key_counts
-from coord._records.names import item_of, set_of, slots_job
+from coord._records.names import item_of, key_job, parse_job, set_of, slots_job
 from coord._records.schedule_summary import (
     declared_in,
     read_schedule,
@@ -35,7 +35,7 @@ from coord._records.set_summary import (
     without_parts,
 )
 from coord._records.timetable import SCHEDULES, SERVING, serving_owner
-from coord._reporting.job_status import JobStatus, item_status, with_states, workers_in
+from coord._reporting.job_status import ActiveRun, JobStatus, item_status, with_states, workers_in
 from coord.errors import CoordError
 
 #: How often a job's records are read again if a run starts or ends while they are being read.
@@ -80,6 +80,19 @@ class JobRuns(NamedTuple):
             for _, attempt in newest_first([*placed_attempts(self.records), *self.older])
         ]
 
+    def active(self, name: str) -> list[ActiveRun]:
+        """Return the runs in progress, the oldest first."""
+        if self.holder is None:
+            return []
+        keys = {key_job(name, one.run.summary.key): one.run.summary.key for one in self.records if one.run.has_own_lock}
+        holders = sorted(exclusive_holders(name, self.holder).items(), key=lambda item: item[1].revision)
+        return [
+            ActiveRun(
+                run_id(lock, holder), holder.owner, None if lock == name else keys.get(lock, parse_job(lock).part)
+            )
+            for lock, holder in holders
+        ]
+
     def states(self) -> dict[str, str]:
         """Return the state of each record's latest attempt, by period key."""
         runs = [record.run for record in self.records]
@@ -105,10 +118,9 @@ def statuses_of(store: JobSource, only: str | None, runs: dict[str, JobRuns]) ->
     for name in (one.removesuffix(ANNOUNCED) for one in announced):
         if name not in sets and only in (None, name):
             sets[name] = summarize_set(name, [], {}, {}, now)
-    jobs = {
-        job.name: JobStatus(summary=job, attempts=[] if job.name in sets else runs[job.name].attempts())
-        for job in overview.jobs
-    }
+    jobs = {job.name: JobStatus(summary=job) for job in overview.jobs}
+    for name in jobs.keys() - sets.keys():
+        jobs[name].attempts, jobs[name].active = runs[name].attempts(), runs[name].active(name)
     pauses = without_parts(pauses_of(store, only))  # unlike `overview_of`, this raises if they cannot be read
     jobs = with_states(jobs, pauses, overview.schedules, serving, now, sets.values())
     for name, summary in sets.items():
@@ -117,6 +129,7 @@ def statuses_of(store: JobSource, only: str | None, runs: dict[str, JobRuns]) ->
         jobs[name].attempts = [attempt for run in latest for attempt in runs[run.name].attempts()[:1]]
         for item in jobs[name].items.keys() & runs.keys():
             jobs[name].items[item].attempts = runs[item].attempts()
+            jobs[name].items[item].active = runs[item].active(item)
     return jobs
 
 

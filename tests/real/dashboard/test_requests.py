@@ -123,12 +123,14 @@ def test_bad_input_is_rejected(here, viewer):
     changes += [{"reason": value} for value in (1, "x" * 1000, "\ud800")]
     changes += [{"again": 1}, {"again": True}, {"action": "run", "duration": 1}, {"unknown": 1}]
     changes += [{"item": "a"}, {"due": "2020-01-01"}, {"action": "run", "item": 1}, {"action": "run", "due": "soon"}]
+    changes += [{"action": "cancel"}, {"action": "cancel", "run": 1}, {"run": "0"}, {"since": 1}]
+    changes += [{"action": "resume", "since": "1"}]
     for body in b"", b"\xff", b"[]", b"{}", b"[" * 8000, *(json.dumps(PAUSE | change) for change in changes):
         response = viewer.post(content=body)
         assert response.status_code in (400, 411) and response.json()["message"], body
     assert viewer.post(content=b" " * 100_000).status_code == 413
     assert viewer.act("pause", "unknown").status_code == 404
-    assert viewer.act("cancel", "job").status_code == 409
+    assert viewer.act("cancel", "job", run="0").status_code == 409
     statuses = {"/action": 405, "/job.json": 400, "/job.json?name=%ff": 404, "/metrics": 404}
     assert {path: viewer.client.get(path).status_code for path in statuses} == statuses
     assert not is_paused(here)
@@ -143,7 +145,7 @@ def test_a_long_run_is_started_and_cancelled(here):
             patch.setattr(actions, "_SECONDS", 4.0)
             assert "still running" in viewer.run("slow")["message"]
         assert viewer.await_state("slow", "running")["running_on"] == "web"
-        assert viewer.act("cancel", "slow").status_code == 200
+        assert viewer.act("cancel", "slow", run=viewer.await_run("slow")).status_code == 200
         assert viewer.await_state("slow", "failing")["error"] == "cancelled by ada"
     finally:
         may_end.set()

@@ -63,6 +63,15 @@ class Viewer:
 
         return until(row, f"{name} is {state}", interval=0.1)
 
+    def await_run(self, name, key=None, other_than=None):
+        """Return the id of a run in progress."""
+
+        def find():
+            active = self.client.get(f"{self.prefix}/job.json", params={"name": name}).json().get("active", ())
+            return next((run["id"] for run in active if run["key"] == key and run["id"] != other_than), None)
+
+        return until(find, f"{name} is running", interval=0.1)
+
     def await_problems(self, *expected):
         def report():
             found = self.get("report.json")

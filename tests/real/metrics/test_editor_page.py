@@ -51,7 +51,7 @@ def row(name):
 
 def press(page, name, button):
     page.click(f"{row(name)} [value={button}]")
-    return until(lambda: page.text(f"{row(name)} .result:not(.dim)"), "the result")
+    return until(lambda: page.text(f"{row(name)} .result:not(.dim) > span"), "the result")
 
 
 def test_edits_keep_types_and_text(page, here):
@@ -84,7 +84,7 @@ def test_enter_saves_a_one_line_value(page, here):
     field.send_keys(Keys.ENTER)
     assert field.get_property("value") == text
     field.send_keys("!", Keys.ENTER)
-    until(lambda: page.text(f"{row('price')} .result") == "Saved.", "the result")
+    until(lambda: page.text(f"{row('price')} .result > span") == "Saved.", "the result")
     assert here.config["flags/price"] == text + "!"
 
     field.send_keys(Keys.SHIFT, Keys.ENTER, Keys.NULL, "a", Keys.ENTER, "b")

@@ -102,7 +102,7 @@ def click(page, action):
 
 
 def result(page):
-    return until(lambda: page.text(".result[role=status]:not(.dim)"), "the result of the action")
+    return until(lambda: page.text(".result[role=status]:not(.dim) > span"), "the result of the action")
 
 
 def test_all_actions(app, here):
@@ -152,7 +152,7 @@ def test_all_actions(app, here):
 
     app.site.intercept = "503 Service Unavailable", [], json.dumps({"message": HOSTILE}).encode()
     click(page, "pause")
-    assert page.text(".result.bad") == f"{HOSTILE}."
+    assert page.text(".result.bad > span") == f"{HOSTILE}."
 
 
 @pytest.mark.parametrize("framework", ["Flask", "FastAPI"])

@@ -18,6 +18,7 @@ from coord._logs.logs import Log
 from coord._logs.warn_once import WarnOnce
 from coord._platform.clock import clock
 from coord._platform.forks import ForkGuard
+from coord._text.remedies import for_os_error, sentences
 from coord.metrics import names
 from coord.metrics.collector import MetricsSource, NodeCollector
 from coord.metrics.families import LOCK
@@ -65,9 +66,9 @@ class MultiprocessWriter(PeriodicWriter):
         if self._stopping.is_set():
             return  # the application may remove the directory at exit
         if isinstance(error, OSError):
-            _warn_once(str(error.strerror or error), "Check that the directory is writable and has free space")
+            _warn_once(str(error.strerror or error), for_os_error(error))
         else:
-            _warn_once(repr(error), "If prometheus_client was upgraded, downgrade it or upgrade coord")
+            _warn_once(repr(error), "If prometheus_client was upgraded, downgrade it or upgrade coord.")
 
     def _finish(self) -> None:
         """Write the final counts, and remove the gauges. Ignore failures, because the directory may be gone."""
@@ -116,12 +117,8 @@ class MultiprocessWriter(PeriodicWriter):
 
 def _warn_once(cause: str, remedy: str) -> None:
     if _warned.is_first((cause, remedy)):
-        _log.warning(
-            "Cannot write metrics to PROMETHEUS_MULTIPROC_DIR: %s. coord keeps working, but its metrics are missing "
-            "there. %s.",
-            cause,
-            remedy,
-        )
+        state = "coord keeps working, but its metrics are missing there."
+        _log.warning("Cannot write metrics to PROMETHEUS_MULTIPROC_DIR: %s. %s", cause, sentences(state, remedy))
 
 
 def _series(families: list[Metric], kind: str) -> Iterator[tuple[str, _Key, float]]:

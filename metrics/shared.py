@@ -27,6 +27,7 @@ from coord._logs.warn_once import WarnOnce
 from coord._platform import forks
 from coord._platform.clock import clock
 from coord._platform.threads import ReentrantEvent, is_awaited, start_thread
+from coord._text.remedies import with_remedy
 from coord.metrics.by_name import MetricsReader, MetricsReading, PerNameTotals, with_labels
 from coord.metrics.families import Key, Sample
 from coord.metrics.files import MetricsDirectory, MetricsFile, ScrapeMark
@@ -162,10 +163,10 @@ class Publisher:
                 self._write(self.file, self._content(reading, self._totals.table))
         except Exception as error:
             if not self._closed and self._warning.is_first():
+                state = "Until writes succeed, other processes report stale counts for this process."
+                state = with_remedy(state, error)
                 _log.warning(
-                    "Cannot write metrics to %s: %r. Until writes succeed, other processes report stale counts for "
-                    "this process. Check the directory's free space and permissions.",
-                    *(self.directory.path, error),
+                    "Cannot write metrics to %s: %r. %s", self.directory.path, error, with_remedy(state, error)
                 )
             return _INTERVAL_SECONDS
         self._warning.forget()

@@ -19,6 +19,7 @@ import msgpack
 
 from coord._logs.logs import Log
 from coord._platform.temporary import own_directory, temporary_root, user_id
+from coord._text.remedies import for_tmpdir, sentences
 from coord.metrics.families import FAMILIES, Key
 from coord.metrics.files import MetricsFile, TemporaryMetricsDirectory, is_stale
 from coord.metrics.periodic_writer import PeriodicWriter
@@ -78,11 +79,8 @@ class SiblingSource(PeriodicWriter):
         return (file for file in self._directory.files() if not is_stale(file.path))
 
     def _warn(self, error: Exception) -> None:
-        _log.warning(
-            "Cannot share metrics with the other workers: %s. The metrics port shows only one worker, so "
-            "alerts may be wrong. Set TMPDIR to a writable directory.",
-            error,
-        )
+        state = "The metrics port shows only one worker, so alerts may be wrong."
+        _log.warning("Cannot share metrics with the other workers: %s. %s", error, sentences(state, for_tmpdir(error)))
 
     def _finish(self) -> None:
         """Remove this process's file, and the directory if it is then empty."""

@@ -18,6 +18,7 @@ from coord._platform.files import read_bytes
 from coord._platform.interrupts import reraise_interrupt
 from coord._platform.sockets import AF_UNIX, HAS_UNIX_SOCKETS
 from coord._settings.paths import expand_path
+from coord._text.remedies import for_errno, is_bad_address
 from coord.errors import ConfigurationError, Unsupported
 from coord.transports.port_file import HOST, Port, read_port
 
@@ -229,8 +230,8 @@ def explain_bind(bind: Address, field: str, number: int | None, why: str) -> str
             f"{field}: {bind.text} is not an address of this host; use a local address, "
             f"for example {every_interface(bind.port)}, and pass the external address as advertise."
         )
-    if number in (errno.EMFILE, errno.ENFILE):
-        return f"{field}: cannot listen on {bind.text}: {why}; close some files, or raise the open file limit"
+    if not is_bad_address(number):
+        return "; ".join(filter(None, [f"{field}: cannot listen on {bind.text}: {why}", for_errno(number)]))
     example = "tcp://127.0.0.1:7400" if is_local(bind.text) else every_interface(7400)
     return (
         f"{field}: cannot listen on {bind.text}: {why}; choose another address, "

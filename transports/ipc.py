@@ -15,8 +15,9 @@ from coord._platform.file_locks import lock
 from coord._platform.interrupts import reraise_interrupt
 from coord._platform.ownership import LOCK, keep_owner
 from coord._platform.sockets import AF_UNIX, listen_on_port
+from coord._text.remedies import with_remedy
 from coord.errors import ConfigurationError
-from coord.transports.address import Address, Target, explain_bind, look_up
+from coord.transports.address import Address, Target, look_up
 from coord.transports.port_file import HOST, NOT_LISTENING, Port, new_key, read_port
 from coord.transports.probe import has_listener
 from coord.transports.socket_paths import restore_directory
@@ -297,8 +298,6 @@ def _explain(address: Address, field: str, error: OSError) -> str:
         )
     if error.errno == errno.ENOTSOCK:
         return f"{field}: {address.path} exists and is not a socket. Remove it, or choose another path."
-    if error.errno in (errno.EMFILE, errno.ENFILE):
-        return explain_bind(address, field, error.errno, str(error.strerror))
     if error.errno == errno.ENOENT:
         return f"{field}: the directory of {address.text} does not exist. Create it, or choose another path."
-    return f"{field}: cannot use {address.text}: {error.strerror}. Choose a path in a writable directory."
+    return with_remedy(f"{field}: cannot use {address.text}: {error.strerror}.", error)

@@ -26,6 +26,7 @@ from coord._logs.logs import Log, clean_up
 from coord._logs.warn_once import WarnOnce
 from coord._platform import forks
 from coord._platform.dns import Lookup
+from coord._text.remedies import with_remedy
 from coord.errors import ConfigurationError
 from coord.transports import routes
 from coord.transports.address import Address, Target, look_up, parse_bind, parse_peers
@@ -202,9 +203,7 @@ class ZeroMQTransport:
                 self._listen(self._bind, self._listeners)
         except (OSError, zmq.ZMQError) as error:
             self.close()
-            raise ConfigurationError(
-                f"cannot start the transport: {error}. Free up the resource that ran out, then try again."
-            ) from error
+            raise ConfigurationError(with_remedy(f"cannot start the transport: {error}.", error)) from error
         except ConfigurationError:
             self.close()
             raise

@@ -23,6 +23,7 @@ from coord._platform.interrupts import reraise_interrupt
 from coord._platform.ownership import keep_owner
 from coord._process import startups
 from coord._settings.paths import expand_path
+from coord._text.remedies import with_remedy
 from coord.errors import ConfigurationError, Unavailable
 from coord.transports.address import Address, endpoint_of, parse_bind, parse_peer
 
@@ -56,8 +57,7 @@ def with_name(config: MemberConfig) -> MemberConfig:
     except OSError as error:
         reraise_interrupt(error)
         raise ConfigurationError(
-            f"Cannot store the member's name in {path!r} ({error}). Nothing was started. Make data_dir writable, or "
-            "pass name=."
+            with_remedy(f"Cannot store the member's name in {path!r} ({error}). Nothing was started.", error)
         ) from error
     if not is_name(name):
         raise ConfigurationError(f"{path!r} does not contain a valid member name. Delete the file, or pass name=.")

@@ -20,6 +20,7 @@ from coord._platform.descriptors import Descriptors
 from coord._platform.files import NO_FOLLOW
 from coord._platform.interrupts import ignoring, reraise_interrupt
 from coord._platform.ownership import keep_owner
+from coord._text.remedies import with_remedy
 from coord.errors import ConfigurationError, IdentityError, Unavailable
 
 #: The lock file. It is not empty if the member has finished leaving since its last start.
@@ -45,9 +46,7 @@ class Presence:
         except OSError as error:
             self.release()
             reraise_interrupt(error)
-            raise ConfigurationError(
-                f"Cannot lock {directory}/{_FILE}: {error}. Check the permissions and free space of data_dir."
-            ) from error
+            raise ConfigurationError(with_remedy(f"Cannot lock {directory}/{_FILE}: {error}.", error)) from error
 
     def release(self) -> None:
         """Stop marking this process as a user of the data directory. This method is idempotent."""

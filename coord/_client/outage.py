@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from coord._logs.logs import Log
+from coord._text.remedies import split_remedy
 
 _log = Log("coord.net")
 
@@ -53,11 +54,13 @@ class Outage:
         is_first = not self._causes
         if not self.is_new(cause):
             return
-        cause = cause.rstrip(".?")
+        cause, remedy = split_remedy(cause)
+        cause, advice = cause.rstrip(".?"), remedy and f" {remedy}"
         if is_first:
-            _log.warning("%s: cannot use %s: %s. Locks, writes and jobs wait. Retrying.", name, self._subject, cause)
+            message = "%s: cannot use %s: %s. Locks, writes and jobs wait. Retrying.%s"
         else:
-            _log.warning("%s: still cannot use %s: %s.", name, self._subject, cause)
+            message = "%s: still cannot use %s: %s.%s"
+        _log.warning(message, name, self._subject, cause, advice)
 
     def end(self, name: str) -> None:
         """Log the recovery if a cause was logged. It is a warning, so that one log level shows both."""

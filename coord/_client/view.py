@@ -378,10 +378,12 @@ def timeout_error(unsent: bool, seconds: float, why: str, leader: str | None) ->
     """Build the error that `GroupView.no_answer` returns when a retry may succeed."""
     # Transactions drop the advice after the first "; ", because it does not apply to them.
     seconds = round(seconds, 3)  # often the remainder of a longer timeout
+    # A call that does not wait fails in a known outage, and "within 0 s" would look like a wrong setting.
+    failure = f"no answer within {seconds:g} s" if seconds else "no answer"
     if unsent:
-        error = Unavailable(f"no answer within {seconds:g} s: {why}{_SAFE_TO_RETRY}", leader=leader)
+        error = Unavailable(f"{failure}: {why}{_SAFE_TO_RETRY}", leader=leader)
         return with_kind(ErrorKind.NO_ANSWER, error)
-    return OutcomeUnknown(f"no answer within {seconds:g} s: {why}{_CHECK_BEFORE_RETRY}", leader=leader)
+    return OutcomeUnknown(f"{failure}: {why}{_CHECK_BEFORE_RETRY}", leader=leader)
 
 
 def without_retry_advice(error: BaseException) -> str:

@@ -11,14 +11,16 @@ from collections.abc import Callable
 from coord._consensus.storage.wal import is_full
 from coord._logs.logs import Log
 from coord._member.state import ReplicaState
+from coord._text.remedies import split_remedy, with_remedy
 from coord.errors import StorageError
 
 _log = Log("coord.wal")
 
 _DISK_FULL = (
-    "there is no room for the log (disk full or out of file descriptors). This member cannot store writes, so they "
-    "succeed only if the other members form a majority. Free some space, and the member resumes."
+    "there is no room for the log: {} This member cannot store writes, so they succeed only if the other members form "
+    "a majority. {} The member then resumes."
 )
+_WRITABLE = "the log is writable again"
 
 
 class FullDisk:
@@ -43,7 +45,9 @@ class FullDisk:
         except OSError as error:
             self._identity_due = is_full(error)
             if not self._identity_due:
-                self._replica.fail(StorageError(f"the member's identity could not be written: {error}"))
+                self._replica.fail(
+                    StorageError(with_remedy(f"the member's identity could not be written: {error}.", error))
+                )
 
     def housekeep(self) -> None:
         replica = self._replica
@@ -52,4 +56,5 @@ class FullDisk:
         if replica.storage.full != self._is_full:
             self._is_full = replica.storage.full
             replica.counters.disk_full += self._is_full
-            _log.warning("%s: %s", replica.identity.name, _DISK_FULL if self._is_full else "the log is writable again")
+            text = _DISK_FULL.format(*split_remedy(replica.storage.why_full)) if self._is_full else _WRITABLE
+            _log.warning("%s: %s", replica.identity.name, text)

@@ -17,6 +17,7 @@ from coord._consensus.storage.extents import StoredBatch
 from coord._logs.logs import Log
 from coord._member import snapshots
 from coord._member.replay import Replayed
+from coord._text.remedies import with_remedy
 from coord.errors import StorageError
 from coord.options import Options
 
@@ -76,7 +77,7 @@ def _load(batch: Batch) -> Batch:
     try:
         return read_batch(batch.data)
     except (OSError, ValueError) as error:
-        raise StorageError(
-            f"cannot read log entry {batch.first} from {batch.extent.path!r}: {error}. The member has not started. "
-            "Check the disk, then start it again."
-        ) from error
+        message = (
+            f"cannot read log entry {batch.first} from {batch.extent.path!r}: {error}. The member has not started."
+        )
+        raise StorageError(with_remedy(message, error, "Then start it again.")) from error

@@ -17,6 +17,7 @@ from coord._platform.clock import clock
 from coord._platform.interrupts import ignoring, reraise_interrupt
 from coord._platform.lock_files import LockFile, probe
 from coord._platform.temporary import own_directory, temporary_root, user_id
+from coord._text.remedies import for_os_error, for_tmpdir, sentences
 
 _log = Log("coord.session")
 
@@ -40,11 +41,8 @@ class Record(NamedTuple):
 class ProcessLock(LockFile):
     """A lock file in this user's temporary directory, acquired on construction."""
 
-    #: The end of the message that is logged if the file cannot be created.
-    _consequence = (
-        "If this process is killed, its locks will pass on only after its session expires. Set TMPDIR to a writable "
-        "directory to avoid that wait."
-    )
+    #: The state in the message that is logged if the file cannot be created.
+    _consequence = "If this process is killed, its locks will pass on only after its session expires."
 
     def __init__(self, name: str, content: str, directory: str = "") -> None:
         """Create the lock with a unique name and one line of content. A failure is only logged.
@@ -54,6 +52,7 @@ class ProcessLock(LockFile):
         super().__init__()
         self._touched_at = clock()
         self._header = ""
+        is_temporary = not directory
         try:
             directory = own_directory(directory or _directory(), create=True)
             _sweep(directory)
@@ -63,7 +62,8 @@ class ProcessLock(LockFile):
         except OSError as error:
             self.release()
             reraise_interrupt(error)
-            _log.info("Cannot create a lock file: %s. %s", error, self._consequence)
+            remedy = for_tmpdir(error) if is_temporary else for_os_error(error)
+            _log.info("Cannot create a lock file: %s. %s", error, sentences(self._consequence, remedy))
 
     def rewrite(self, content: str) -> None:
         """Replace the content with a line that is at least as long. Raises OSError if the lock is not held."""

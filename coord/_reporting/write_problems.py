@@ -15,6 +15,7 @@ from collections.abc import Iterator
 from coord._reporting.facts import Facts
 from coord._reporting.problem_kinds import CRITICAL, GROUP, PROCESS, WARNING, Problem, Subject
 from coord._reporting.quota_rows import QuotaRow
+from coord._text.remedies import for_etcd_alarms, split_remedy
 
 _DELETE_KEYS = "Find unneeded keys with `coord ls` and delete them with `coord delete --prefix PREFIX`"
 #: By option: what fails at the limit, and how to make room.
@@ -26,18 +27,14 @@ _QUOTAS = {
 }
 #: A member of a later release may report further options.
 _OTHER_QUOTA = "some writes", "Reduce the usage"
-_POSTGRESQL_REMEDY = "Check the server's log. If its disk is full, free up space. The workers resume automatically."
-_ETCD_REMEDY = (
-    "For NOSPACE, delete unneeded keys with `etcdctl del`, then run `etcdctl compact REVISION`, `etcdctl defrag` and "
-    "`etcdctl alarm disarm`. For any other alarm, check the servers' logs."
-)
 
 
 def store_problems(facts: Facts) -> Iterator[Problem]:
     group = Subject("group", facts.group)
     if facts.write_error:
-        remedy = _ETCD_REMEDY if facts.backend == "etcd" else _POSTGRESQL_REMEDY
-        text = f"Writes, new locks and jobs fail, although reads work: {facts.write_error}."
+        text, remedy = split_remedy(f"Writes, new locks and jobs fail, although reads work: {facts.write_error}.")
+        if facts.backend == "etcd":
+            remedy = for_etcd_alarms(facts.write_error)
         yield Problem("writes", group, text, remedy, CRITICAL, PROCESS if facts.is_own_write_error else GROUP)
     elif facts.quotas:
         texts, remedies = zip(*map(_describe, facts.quotas), strict=True)

@@ -6,6 +6,7 @@ import os
 import socket
 
 from coord._platform.sockets import listen_on_port
+from coord._text.remedies import for_errno, is_bad_address, sentences
 from coord.errors import ConfigurationError
 from coord.transports.address import Address, Target, look_up, parse_bind
 from coord.transports.ipc import PathClaim, key_for
@@ -90,6 +91,6 @@ def _listen_on_port(address: Address) -> socket.socket:
     try:
         return listen_on_port(target.family, target.sockaddr)
     except OSError as error:
-        raise ConfigurationError(
-            f"control: cannot listen on {address.text}: {error.strerror or error}. Pass another address to --control."
-        ) from error
+        message = f"control: cannot listen on {address.text}: {error.strerror or error}."
+        remedy = "Pass another address to --control." if is_bad_address(error.errno) else for_errno(error.errno)
+        raise ConfigurationError(sentences(message, remedy)) from error

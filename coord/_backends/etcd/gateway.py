@@ -31,6 +31,7 @@ from coord._platform import sigpipe
 from coord._platform.clock import clock
 from coord._platform.interrupts import reraise_interrupt
 from coord._platform.threads import ReentrantEvent
+from coord._text import remedies
 from coord.errors import (
     AuthenticationError,
     ClosedError,
@@ -88,9 +89,6 @@ class _AuthenticationDisabled(AuthenticationError):
     """etcd rejected the login because authentication is disabled."""
 
 
-_LOGIN_ADVICE = (
-    "Check the user and password in the address, and that the user's role can read and write the group's prefix."
-)
 _NO_GATEWAY = (
     "the server has no JSON gateway (404 page not found). etcd's gRPC proxy and peer port do not provide it. Connect "
     "to the client ports of the etcd servers, and set `enable-grpc-gateway: true` if they use a configuration file"
@@ -105,16 +103,16 @@ _REFUSALS: tuple[tuple[str, type[CoordError], str], ...] = (
     ("too many operations", QuotaExceeded, f"{_SEND_LESS_ADVICE} --max-txn-ops."),
     ("request is too large", QuotaExceeded, f"{_SEND_LESS_ADVICE} --max-request-bytes."),
     ("larger than max", QuotaExceeded, f"{_SEND_LESS_ADVICE} --max-request-bytes."),
-    ("space exceeded", QuotaExceeded, "Compact and defragment etcd, then disarm its alarm."),
+    ("space exceeded", QuotaExceeded, remedies.ETCD_SPACE),
     ("too many requests", Unavailable, "The request had no effect."),
     ("invalid auth token", _LoggedOut, "The request had no effect."),
     ("revision of auth store is old", _LoggedOut, "The request had no effect."),
     ("revision in header is old", _LoggedOut, "The request had no effect."),
     # This must not match "authentication handshake failed", which means that a gateway cannot reach its own server.
-    ("authentication failed", AuthenticationError, _LOGIN_ADVICE),
+    ("authentication failed", AuthenticationError, remedies.ETCD_LOGIN),
     ("authentication is not enabled", _AuthenticationDisabled, "No login is needed."),
-    ("user name is empty", AuthenticationError, _LOGIN_ADVICE),
-    ("permission denied", AuthenticationError, _LOGIN_ADVICE),
+    ("user name is empty", AuthenticationError, remedies.ETCD_LOGIN),
+    ("permission denied", AuthenticationError, remedies.ETCD_PERMISSION),
     ("CommonName", AuthenticationError, "Use a certificate without a common name, and log in with a password."),
 )
 
@@ -164,7 +162,8 @@ class Gateway:
         failures = "; ".join(f"{host}:{port}: {why}" for (host, port), why in sorted(self._failures.copy().items()))
         if not failures and self._login.token is None:
             return f"not logged in to etcd at {self.server} ({self._login.problem})"
-        return f"etcd is not responding ({failures or self.server})"
+        failure = f"etcd is not responding ({failures or self.server})"
+        return remedies.as_reason(failure, remedies.for_connection(failures))
 
     def call(self, path: str, request: Json, deadline: float) -> Json:
         """Send an idempotent request, such as "kv/range", and retry until a server responds.
@@ -177,7 +176,7 @@ class Gateway:
             with suppress(Unavailable, OutcomeUnknown):
                 return self.send(path, request, until, attempt=attempt)
             attempt += 1
-        raise Unavailable(f"{self.report()}. Try again.")
+        raise Unavailable(f"{self.report()}.")
 
     def send(
         self,

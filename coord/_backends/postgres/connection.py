@@ -20,6 +20,7 @@ from coord._client.wakeups import Wakeups
 from coord._logs.logs import Log
 from coord._platform.polling import READABLE, WRITABLE
 from coord._platform.sockets import close_duplicate, duplicate
+from coord._text.remedies import as_reason, for_os_error
 from coord.errors import CoordError, Unavailable
 
 _log = Log("coord.net")
@@ -95,7 +96,7 @@ class Connection(Wakeups):
         try:
             self._fd = duplicate(login.connection.pgconn.socket)
         except OSError as error:
-            self.drop(str(error))
+            self.drop(as_reason(str(error), for_os_error(error)))
         else:
             self.poller.watch(self._fd, self._on_ready)
 
@@ -107,7 +108,7 @@ class Connection(Wakeups):
             self._open.results.send(sql.statements(self._group, request, self._seconds))
             self._flush(self._open)
         except psycopg.Error as error:
-            self.drop(describe(self._address, error))
+            self.drop(describe(self._address, error, self._open.role))
 
     def take(self) -> Page | Fetched | None:
         if self._open is None or not self._open.results.is_complete:
@@ -149,7 +150,7 @@ class Connection(Wakeups):
                 self.notified |= notice.be_pid != raw.backend_pid
         except psycopg.Error as error:
             self.is_schema_missing = isinstance(error, _MISSING_OBJECT)
-            self.drop(describe(self._address, error))
+            self.drop(describe(self._address, error, self._open.role))
 
     def _collect(self, dialed: Dialed) -> bool:
         """Collect the results that have arrived, and return whether none is outstanding."""

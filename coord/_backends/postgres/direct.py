@@ -61,7 +61,8 @@ class Database:
             raise self._unavailable(error) from None
 
     def _unavailable(self, error: psycopg.Error) -> Unavailable:
-        return Unavailable(f"A request to {self.address.shown} failed: {describe(self.address, error)}.")
+        problem = describe(self.address, error, self.login.dialed.role)
+        return Unavailable(f"A request to {self.address.shown} failed: {problem}.")
 
     def write_error(self, last: RowId) -> str | None:
         """Return why no row can be appended after `last`, "" if one can, or None if this role may not try."""
@@ -83,7 +84,7 @@ class Database:
         # In a busy group, the trial can time out while other writes succeed.
         page = self._ask(Read(last))
         has_progressed = isinstance(page, Page) and page.head > last.position
-        return "" if has_progressed else describe(self.address, refusal)
+        return "" if has_progressed else describe(self.address, refusal, dialed.role)
 
     def facts(self) -> dict[str, Any]:
         """Return the server's settings, its Unix time, and the size of the tables of all groups."""

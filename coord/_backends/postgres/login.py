@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import secrets
-import shlex
 from contextlib import ExitStack, closing
 from typing import Any, NamedTuple
 
@@ -13,27 +12,13 @@ import psycopg
 from coord._backends.postgres import installation, schema
 from coord._backends.postgres.address import Address
 from coord._backends.postgres.dialing import Dialed, each_address, each_server
+from coord._text import remedies
 from coord.errors import ConfigurationError, CoordError, ErrorKind, Unavailable, with_kind
 
 #: Seconds to wait for the test notification, and for each response to the connection that sends it.
 _NOTIFY_SECONDS, _PROBE_SECONDS = 0.25, 2.0
 #: Replaces connect_timeout=0, because a process that waits forever would never try another server.
 _LONGEST_SECONDS = 130
-#: libpq reports no error code for a failed login, so these phrases of libpq, PostgreSQL and poolers identify the
-#: failures that a retry does not fix. Any other failure is retried, including those in another language.
-_REFUSALS = {
-    "Check the user, password and database in the address or its passfile": re.compile(
-        r"authentication failed|no password supplied|wrong password|(role|database) .* does not exist|pg_hba\.conf"
-        r"|permission denied for database|not permitted to log in|no such (user|database)|user not found",
-        re.I,
-    ),
-    "Check sslmode, the certificates and the other options in the address": re.compile(
-        r"certificate|private key|does not support SSL|SSL required|connection is insecure|channel binding"
-        r"|authentication method requirement|invalid (\S+ value|value for|command-line)|could not match \d"
-        r"|unsupported startup parameter|unrecognized configuration parameter|definition of service|service file",
-        re.I,
-    ),
-}
 #: The refusals that a server may count against the client's address. RDS checks IAM tokens through PAM.
 _WRONG_PASSWORD = re.compile(r"(password|SASL|PAM|LDAP|RADIUS) authentication failed|wrong password", re.I)
 #: The refusals that may concern only the use of TLS, or its absence.
@@ -79,30 +64,29 @@ def log_in(address: Address, may_install: bool) -> Login:
 
 
 def _failure(address: Address, role: str, error: psycopg.Error) -> CoordError:
-    problem = describe(address, error)
-    if isinstance(error, psycopg.errors.InsufficientPrivilege):
-        return ConfigurationError(
-            f"The role {role!r} cannot create or use the schema coord in {address.shown}: {problem}. Nothing was "
-            f"changed. Have an administrator run the SQL that `coord schema --role {shlex.quote(role)}` prints."
-        )
+    if isinstance(error, psycopg.OperationalError) or error.sqlstate is None:  # a lost connection has no code
+        return Unavailable(describe(address, error, role))
+    problem = _quote(address, error)
     if isinstance(error, psycopg.errors.RaiseException):
         return ConfigurationError(f"Cannot create the schema coord in {address.shown}: {problem}.")
-    if isinstance(error, psycopg.OperationalError) or error.sqlstate is None:  # a lost connection has no code
-        return Unavailable(problem)
-    return ConfigurationError(
-        f"Cannot use the schema coord in {address.shown}: {problem}. Nothing was changed. Check that the server is "
-        "PostgreSQL, and that nothing else uses a schema of that name."
-    )
+    is_denied = isinstance(error, psycopg.errors.InsufficientPrivilege)
+    failure = f"The role {role!r} cannot create or use" if is_denied else "Cannot use"
+    message = f"{failure} the schema coord in {address.shown}: {problem}. Nothing was changed."
+    return ConfigurationError(remedies.sentences(message, remedies.for_postgres_schema(error.sqlstate, role)))
 
 
-def describe(address: Address, error: psycopg.Error) -> str:
-    """Return the text of a driver's error on one line, without the password. Do not chain the error itself."""
+def describe(address: Address, error: psycopg.Error, role: str) -> str:
+    """Return the text of a driver's error and any remedy, without a final full stop. Do not chain the error itself."""
+    problem = _quote(address, error)
+    return remedies.as_reason(problem, remedies.for_postgres(error.sqlstate, problem, role))
+
+
+def _quote(address: Address, error: psycopg.Error) -> str:
+    """Return the text of a driver's error on one line, without the password."""
     text = address.redact(error.diag.message_primary or str(error)).strip()
-    text = re.sub(r"\s*Is the server running[^?]*\?", "", text)  # the callers add their own remedy
+    text = re.sub(r"\s*Is the server running[^?]*\?", "", text)  # libpq asks this after every kind of error
     # libpq indents a hint, and also the rest of a sentence that it has wrapped.
     text = re.sub(r"(?<![.?:\s])\n(?=\S|\s+[A-Z])", ". ", text)
-    if isinstance(error, (psycopg.errors.QueryCanceled, psycopg.errors.LockNotAvailable)):
-        text += ". Check pg_stat_activity for a session that holds a lock or waits for a standby"
     return " ".join(text.split()).rstrip(".")
 
 
@@ -123,18 +107,17 @@ def _connect(address: Address) -> Dialed:
                 return Dialed(attempt, int(timeout) or _LONGEST_SECONDS)
             except psycopg.Error as error:
                 errors.append(_without_fallback(error))
-    problem = "; ".join(dict.fromkeys(describe(address, error) for error in errors))
+    problem = "; ".join(dict.fromkeys(_quote(address, error) for error in errors))
     if not all(isinstance(error, psycopg.OperationalError) for error in errors):
         raise ConfigurationError(f"libpq rejected the address of {address.shown}: {problem}. Correct that option.")
     reasons = "\n".join(map(str, errors))
-    for remedy, phrases in _REFUSALS.items():
-        if phrases.search(reasons):
-            kind = ErrorKind.PASSWORD_REFUSED if _WRONG_PASSWORD.search(reasons) else None
-            raise with_kind(kind, ConfigurationError(f"Cannot log in to {address.shown}: {problem}. {remedy}."))
+    if remedy := remedies.for_refused_login(reasons):
+        kind = ErrorKind.PASSWORD_REFUSED if _WRONG_PASSWORD.search(reasons) else None
+        raise with_kind(kind, ConfigurationError(f"Cannot log in to {address.shown}: {problem}. {remedy}"))
     # Among several servers, a standby may be about to be promoted.
     if len(errors) == 1 and re.search("session is read-only|in hot standby mode", reasons):
         raise _read_only(address)
-    raise Unavailable(problem)
+    raise Unavailable(remedies.as_reason(problem, remedies.for_postgres(None, problem)))
 
 
 def _without_fallback(error: psycopg.Error) -> psycopg.Error:
@@ -151,11 +134,7 @@ def _without_fallback(error: psycopg.Error) -> psycopg.Error:
 
 
 def _read_only(address: Address) -> CoordError:
-    error = ConfigurationError(
-        f"{address.shown} is a standby or is read-only. If it is a standby, use the address of the primary. Otherwise, "
-        "turn off default_transaction_read_only for the server, the database and the role. Some providers turn that "
-        "setting on when the disk is nearly full."
-    )
+    error = ConfigurationError(f"{address.shown} is a standby or is read-only. {remedies.MAKE_WRITABLE}")
     return with_kind(ErrorKind.READ_ONLY, error)
 
 

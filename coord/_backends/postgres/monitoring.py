@@ -52,7 +52,7 @@ def stored_problems(
         cancelled_runs=[run for run in read_cancelled_runs(machine.store) if run.by in live],
         owners=owners,
         write_error=write_error,
-        lacks_old_vacancies=True,
+        lacks_old_vacancies=state.began_at_snapshot,
     )
     facts = with_failures(facts, read_failures(machine.store), timestamp())
     return status_fields(report_fields(facts) | problem_fields(facts))

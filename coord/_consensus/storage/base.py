@@ -52,6 +52,10 @@ class Storage(Protocol):
     acceptor_durable: int
 
     @property
+    def why_full(self) -> str:
+        """The error that last made `full` true, and its remedy."""
+
+    @property
     def full(self) -> bool:
         """Whether the disk is full. This is not a failure: pending writes become durable once space is available."""
         ...

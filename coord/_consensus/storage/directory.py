@@ -28,6 +28,7 @@ from coord._platform.files import read_bytes
 from coord._platform.interrupts import ignoring, reraise_interrupt
 from coord._platform.ownership import LOCK as LOCK
 from coord._settings.paths import without_trailing_slash
+from coord._text.remedies import with_remedy
 from coord.errors import ConfigurationError, IdentityError, StorageError
 
 IDENTITY = "identity"
@@ -321,10 +322,7 @@ def make(files: Files, path: str) -> None:
 
 
 def _not_usable(path: str, error: OSError) -> ConfigurationError:
-    return ConfigurationError(
-        f"Cannot create, read or write data_dir {path!r} ({error}). A member needs write access to it. Check its "
-        "owner, permissions, mount options and free space, and the open file limit, or use another data_dir."
-    )
+    return ConfigurationError(with_remedy(f"Cannot create, read or write data_dir {path!r} ({error}).", error))
 
 
 def refuse_foreign(files: Files, path: str, remedy: str) -> None:

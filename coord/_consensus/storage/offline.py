@@ -29,6 +29,7 @@ from coord._consensus.storage.files import Files, OsFiles
 from coord._consensus.storage.recovery import is_segment_name
 from coord._consensus.storage.snapshots import is_snapshot_name
 from coord._settings.paths import without_trailing_slash
+from coord._text.remedies import with_remedy
 from coord.errors import ConfigurationError, CoordError, StorageError
 
 #: Marks a directory that is being created. No member starts there, because the identity is written last.
@@ -79,9 +80,7 @@ def make_directory(
     except OSError as error:
         if isinstance(error, CoordError):
             raise
-        raise StorageError(
-            f"Cannot create data_dir {path!r}: {error}. Check the disk and its free space, then try again."
-        ) from error
+        raise StorageError(with_remedy(f"Cannot create data_dir {path!r}: {error}.", error)) from error
     finally:
         unfinished.unlock()
 
@@ -171,7 +170,7 @@ def _write(storage: DiskStorage, persist: Persist) -> None:
     if storage.failure is not None:
         raise storage.failure
     if storage.durable() < persist.seq:
-        raise StorageError("The disk is too full for the log. Free some space and try again.")
+        raise StorageError(f"There is no room for the log: {storage.why_full}")
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -271,7 +270,7 @@ class StoppedDirectory:
         except OSError as error:
             if isinstance(error, CoordError):
                 raise
-            raise StorageError(f"Cannot write to data_dir {self.path!r}: {error}. Try again.") from error
+            raise StorageError(with_remedy(f"Cannot write to data_dir {self.path!r}: {error}.", error)) from error
 
     def close(self) -> None:
         """Release the directory. Idempotent."""
@@ -325,7 +324,7 @@ def _identity_of(files: Files, path: str) -> StoredIdentity:
     except OSError as error:
         if isinstance(error, CoordError):
             raise
-        raise ConfigurationError(f"data_dir {path!r} cannot be read: {error}. Pass a member's data_dir.") from error
+        raise ConfigurationError(with_remedy(f"data_dir {path!r} cannot be read: {error}.", error)) from error
     except ValueError as error:
         if isinstance(error, CoordError):
             raise
@@ -352,10 +351,8 @@ def _copy(files: Files, source: str, target: str) -> None:
         files.sync_directory(target)
         directories.write_identity(files, target, _identity_of(files, source))
     except OSError as error:
-        raise StorageError(
-            f"Cannot copy {source!r} to {target!r}: {error}. Nothing else was changed. Remove the partial copy, "
-            "then free some space or choose another destination."
-        ) from error
+        message = f"Cannot copy {source!r} to {target!r}: {error}. Nothing else was changed. Remove any partial copy."
+        raise StorageError(with_remedy(message, error)) from error
 
 
 def _copy_file(files: Files, source: str, target: str) -> None:

@@ -13,6 +13,7 @@ from coord._consensus.storage.bootstrap_record import BOOTSTRAP_FILE
 from coord._consensus.storage.directory import IDENTITY, DataDirectory, StoredIdentity
 from coord._consensus.storage.files import Files
 from coord._consensus.storage.recovery import SEGMENT_PREFIX
+from coord._text.remedies import with_remedy
 from coord.errors import StorageError
 
 #: Prefix of the files of the member that was removed last. Those of earlier members are deleted.
@@ -56,10 +57,11 @@ def set_aside_if_retired(directory: DataDirectory, fingerprint: int, mint: Calla
         directory.reformat(mint(), fingerprint)
         files.unlink(f"{path}/{_MARKER}")
     except OSError as error:
-        raise StorageError(
+        message = (
             f"Cannot archive the removed member's data in data_dir {path!r}: {error}. This host cannot rejoin the "
-            "group until the data is archived. Check the directory's permissions and free space."
-        ) from error
+            "group until the data is archived."
+        )
+        raise StorageError(with_remedy(message, error)) from error
     return True
 
 

@@ -28,6 +28,7 @@ class VolatileStorage:
     def __init__(self) -> None:
         self.failure: OSError | None = None
         self.full = False
+        self.why_full = ""
         self.is_skipping_syncs = False
         self._durable = self.acceptor_durable = self.acceptor_backlog = 0
         self._stream = StreamEnd()

@@ -56,10 +56,7 @@ def open_database(settings: Settings, *, may_install: bool = False, timeout: flo
         absent.may_create = missing.may_create
         raise absent from None
     except Unavailable as error:
-        raise Unavailable(
-            f"Cannot connect to {address.shown}: {error}. Check the URL and the server. A pooler in session mode also "
-            "stops responding when its pool is full, which is at 20 connections by default in PgBouncer."
-        ) from None
+        raise Unavailable(f"Cannot connect to {address.shown}: {error}.") from None
 
 
 def no_group(database: Database) -> str:

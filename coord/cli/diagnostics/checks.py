@@ -38,6 +38,7 @@ from coord._platform.access import service_user
 from coord._platform.processes import can_inspect_processes
 from coord._platform.sockets import bind_exclusively
 from coord._platform.users import current_user, other_owner
+from coord._text.remedies import for_os_error
 from coord._version import __version__
 from coord.cli.connection.takeover import is_shared
 from coord.cli.diagnostics.delay_options import options_for_delay
@@ -52,6 +53,7 @@ from coord.cli.diagnostics.measure import (
     listens,
     sync_times,
     unusable_files,
+    write_obstacle,
 )
 from coord.errors import ConfigurationError, CoordError
 from coord.options import Options
@@ -150,6 +152,9 @@ def check_directory(setup: MemberSetup) -> Finding:
         parent = existing_parent(path)
         if os.path.isdir(parent) and os.access(parent, os.W_OK | os.X_OK):
             return Finding("directory", PASSED, f"{path} will be created when the member first starts", why)
+        if os.path.isdir(parent) and (obstacle := write_obstacle(parent)):
+            found = f"{path} cannot be created: {obstacle.strerror}"
+            return Finding("directory", ERROR, found, why, for_os_error(obstacle))
         return Finding(
             "directory",
             ERROR,
@@ -157,9 +162,12 @@ def check_directory(setup: MemberSetup) -> Finding:
             why,
             f"Create the directory, owned by user {current_user()}.",
         )
+    if obstacle := write_obstacle(path):
+        found = f"{path} cannot be written: {obstacle.strerror}"
+        return Finding("directory", ERROR, found, why, for_os_error(obstacle))
     owner = os.stat(path).st_uid
     # Under sudo, the owner is the service's user.
-    if (other_owner(path) is not None and current_user() != "0") or not os.access(path, os.R_OK | os.W_OK | os.X_OK):
+    if other_owner(path) is not None and (current_user() != "0" or not os.access(path, os.R_OK | os.W_OK | os.X_OK)):
         return Finding(
             "directory",
             ERROR,
@@ -205,10 +213,7 @@ def check_directory(setup: MemberSetup) -> Finding:
 
 def _unreadable_directory(path: str, error: OSError) -> Finding:
     found = f"{path} could not be checked: {error}"
-    fix = "Fix the cause of this error, and run this command again."
-    if isinstance(error, PermissionError):
-        fix = "Run this command as the member's user, and check the permissions of the directory and its parents."
-    return Finding("directory", ERROR, found, "The data may be intact.", fix)
+    return Finding("directory", ERROR, found, "The data may be intact.", for_os_error(error))
 
 
 def _is_needed_to_start(name: str) -> bool:
@@ -294,7 +299,7 @@ def check_free_space(setup: MemberSetup) -> Finding:
     try:
         free = shutil.disk_usage(existing_parent(setup.data_dir)).free
     except OSError as error:
-        return Finding("room", ERROR, f"the free space is unknown: {error}", why, "Correct --data-dir.")
+        return Finding("room", ERROR, f"the free space is unknown: {error}", why, for_os_error(error))
     options = setup.options
     # Three log segments: the active one, the preallocated one, and one more while a snapshot is taken. Two snapshots
     # can exist at a time, each as large as the application's quota plus the quota for jobs.
@@ -353,13 +358,9 @@ def check_disk(setup: MemberSetup, seconds: float) -> tuple[Finding, float]:
     why = "Every write waits until it is durable on a majority of the members."
     try:
         times = sorted(sync_times(existing_parent(setup.data_dir), seconds))
-    except PermissionError:
-        found = f"the disk was not measured, because user {current_user()} may not write to {setup.data_dir}"
-        return Finding("disk", ERROR, found, why, "Run this command as the member's user, or fix the permissions."), 0.0
     except OSError as error:
-        problem = f"{setup.data_dir} cannot be written: {error.strerror}"
-        fix = "Check the disk, the permissions, the mount options and the free space."
-        return Finding("disk", ERROR, problem, why, fix), 0.0
+        found = f"the disk was not measured, because user {current_user()} cannot write to {setup.data_dir}"
+        return Finding("disk", ERROR, f"{found}: {error.strerror}", why, for_os_error(error)), 0.0
     most = times[math.ceil(0.99 * len(times)) - 1]
     found = f"fsync latency over {len(times)} writes: p99 {ms(most)}, max {ms(times[-1])}"
     stall = setup.options.disk_stall_timeout
@@ -460,7 +461,7 @@ def check_port(setup: MemberSetup) -> Finding:
         return Finding("port", ERROR, str(error), why, "Correct --bind.")
     except OSError as error:
         found, _, fix = explain_bind(address, "bind", error.errno, str(error)).partition("; ")
-        return Finding("port", ERROR, found.removeprefix("bind: "), why, fix or "see --bind")
+        return Finding("port", ERROR, found.removeprefix("bind: "), why, fix)
     if taken:
         return Finding(
             "port",

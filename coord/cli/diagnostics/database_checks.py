@@ -10,6 +10,7 @@ from coord._backends.postgres import schema
 from coord._backends.settings import Settings
 from coord._features.jobs.records import timestamp
 from coord._member.epoch import CLOCK_SKEW
+from coord._text.remedies import split_remedy
 from coord.cli.cluster.database_status import notices, summarize, with_problems
 from coord.cli.connection.database import RESTORE_FIRST, NoSchema, no_group, open_database
 from coord.cli.diagnostics.checks import ERROR, PASSED, WARNING, Finding, warn_unless
@@ -39,7 +40,8 @@ def findings(settings: Settings) -> Iterator[Finding]:
             fix = f"{RESTORE_FIRST} Otherwise, run the SQL from `coord schema --role ROLE` as the database's owner."
             yield Finding("database", ERROR, f"{found}, and the role may not create it", _WHY_DATABASE, fix)
     except CoordError as error:
-        yield Finding("database", ERROR, str(error), _WHY_DATABASE, "Check the URL, the role and the server's log.")
+        found, fix = split_remedy(str(error))
+        yield Finding("database", ERROR, found, _WHY_DATABASE, fix)
 
 
 def _check_server(database: Database) -> Iterator[Finding]:

@@ -9,6 +9,7 @@ import contextlib
 import errno
 import os
 import re
+import tempfile
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -183,6 +184,16 @@ def _probe_member(name: str, address: str, group: str, keys: Keys | None, timeou
 
 # ---------------------------------------------------------------------------------------------------------------------
 # Files and processes, from /proc on Linux.
+
+
+def write_obstacle(directory: str) -> OSError | None:
+    """Return the error that keeps every user from writing to `directory`, as on a read-only file system."""
+    if not os.access(directory, os.W_OK):  # which does not give the reason
+        try:
+            tempfile.TemporaryFile(dir=directory).close()
+        except OSError as error:
+            return None if error.errno == errno.EACCES else error
+    return None
 
 
 def unusable_files(directory: str) -> list[str]:

@@ -14,6 +14,7 @@ from coord._consensus.storage.files import OsFiles
 from coord._consensus.storage.offline import USE_OTHER_DATA, read_stopped
 from coord._consensus.storage.recovery import SEGMENT_PREFIX
 from coord._consensus.storage.retirement import is_retired
+from coord._text.remedies import for_os_error
 from coord.cli.diagnostics.checks import ERROR, PASSED, WARNING, Finding, MemberSetup
 from coord.cli.output import zoned_time
 from coord.errors import ConfigurationError, CoordError, IdentityError
@@ -78,7 +79,7 @@ def _verify(path: str) -> Finding | None:
         if isinstance(cause, CoordError):
             found = str(error).removesuffix(remedy).removesuffix(USE_OTHER_DATA).rstrip()
             return Finding("data", ERROR, found, _WHY, remedy)
-        fix = "Check the disk and the permissions, and run this command again."
+        fix = for_os_error(cause)
         return Finding("data", ERROR, f"the data in {path} could not be read: {cause}", "The data may be intact.", fix)
 
 

@@ -405,7 +405,7 @@ def test_a_member_stopped_on_a_full_disk_has_kept_what_it_acknowledged() -> None
     # A start on the full disk fails with a clear error. With free space, every acknowledged entry is recovered.
     disk.restart()
     storage = open_storage(disk)
-    with pytest.raises(StorageError, match="free space"):
+    with pytest.raises(StorageError, match="Free up space"):
         storage.recover()
     storage.close()
     disk.capacity = None

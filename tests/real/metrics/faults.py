@@ -74,7 +74,7 @@ def fill_disk(group: LoadedGroup) -> None:
     if leader is not member:
         leader.call("transfer", to=member.name, timeout=10.0)
     group.disk.fill()
-    until(lambda: "too full for the log" in member.log.read_text(errors="replace"), "the log has no room left")
+    until(lambda: "no room for the log" in member.log.read_text(errors="replace"), "the log has no room left")
 
 
 def starve_loop(group: LoadedGroup) -> None:

@@ -140,7 +140,7 @@ def test_a_write_that_fails_halfway_is_not_repeated(counted_holds):
         pytest.param("del mmap_dict.MmapedDict", "upgrade coord", marks=pytest.mark.slow),
         pytest.param("mmap_dict.mmap_key = lambda a, b, c, d, e: ''", "upgrade coord", marks=pytest.mark.slow),
         pytest.param("mmap_dict.MmapedDict.write_value = lambda self: 0", "upgrade coord", marks=pytest.mark.slow),
-        pytest.param("os.environ['PROMETHEUS_MULTIPROC_DIR'] = 'absent'", "is writable", marks=pytest.mark.slow),
+        pytest.param("os.environ['PROMETHEUS_MULTIPROC_DIR'] = 'absent'", "Correct the path", marks=pytest.mark.slow),
     ],
 )
 def test_a_writer_that_cannot_work_warns_once_and_loses_only_its_own_metrics(counted_holds, capfd, damage, remedy):

@@ -192,7 +192,7 @@ def test_a_full_pooler_that_requires_tls_is_not_blamed_on_tls(postgres):
 
         for _ in range(4):
             until(connect_another, "a free connection")
-        with pytest.raises(coord.Unavailable, match=r"\(max_client_conn\)$"):
+        with pytest.raises(coord.Unavailable, match=r"\(max_client_conn\)\. Close other connections to the pooler"):
             login.log_in(parse(url), may_install=True)
 
 
@@ -367,7 +367,7 @@ def test_the_lines_of_an_error_become_sentences():
         "closed\n\tThis means it ended\n\tbefore that.\nrefused\nread from a file\n\tIs the server running?\n"
     )
     expected = "closed. This means it ended before that. refused. read from a file"
-    assert login.describe(parse("postgres://db"), error) == expected
+    assert login.describe(parse("postgres://db"), error, "app") == expected
 
 
 def test_a_server_that_restricts_its_catalog_is_assumed_to_have_recovered(account, connect):

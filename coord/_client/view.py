@@ -107,7 +107,7 @@ class SessionRow(NamedTuple):
     ttl: float
     #: Names of the locks that it holds, sorted.
     locks: list[str]
-    #: Number of its lock requests that wait.
+    #: Number of its lock requests that wait, without those for elections.
     waiting: int
     #: Number of its ephemeral keys.
     keys: int

@@ -27,7 +27,7 @@ from coord._reporting.job_index import job_summaries
 from coord._reporting.lock_cycles import lock_cycles
 from coord._reporting.quota_rows import scarce_quotas
 from coord._reporting.rows import CycleRow, HolderRow, LockRow, Rows, ShardSetRow, TimeoutsRow, WaiterRow
-from coord._reporting.sessions import session_rows
+from coord._reporting.sessions import count_locks, session_rows
 
 #: Maximum rows of each kind, and maximum holders and waiters shown for one lock.
 ROWS_MAX = 200
@@ -116,7 +116,7 @@ def state_report(copy: IndexedState, counters: Counters) -> dict[str, Any]:
         "pauses": [pause.as_json() for pause in pauses[:ROWS_MAX]],
         "pause_count": len(pauses),
         **report_fields(work_facts(copy)),
-        "sessions": [_session(session) for session in session_rows(machine, ROWS_MAX)],
+        "sessions": [_session(row, len(machine.sessions[row.id].requests)) for row in session_rows(machine, ROWS_MAX)],
         "session_count": len(machine.sessions),
         "keys": [{"key": key, "revision": row[1]} for key, row in machine.store.first(ROWS_MAX)],
         "key_count": len(machine.store),
@@ -143,12 +143,12 @@ def _shard_set(summary: ShardSummary) -> ShardSetRow:
     }
 
 
-def _session(session: SessionRow) -> dict[str, Any]:
+def _session(session: SessionRow, requests: int) -> dict[str, Any]:
     return {
         "owner": session.owner,
         "ttl": session.ttl,
-        "requests": len(session.locks) + session.waiting,
-        "locks_held": len(session.locks),
+        "requests": requests,
+        "locks_held": count_locks(session.locks),
         "locks_awaited": session.waiting,
         "keys": session.keys,
         "serves": session.serves[:REQUESTS_MAX],

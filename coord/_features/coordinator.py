@@ -344,10 +344,11 @@ class Coordinator:
         cached: bool = False,
         metric_label: str | None = None,
         until_commit: bool = True,
+        reentrant: bool = False,
     ) -> Lock:
         """Return a handle on the lock `name`. No request is sent until `acquire` is called.
 
-        A handle is not re-entrant. Two handles exclude each other, even within one process.
+        By default, a handle is not re-entrant, and two handles exclude each other, even within one process.
 
         shared: take a shared lock, which admits other shared holders but no exclusive holder. The request queues behind
             any exclusive request that is already waiting.
@@ -374,6 +375,11 @@ class Coordinator:
             for a lock that protects no rows. A shared lock, a semaphore or an async block is never kept, and logs one
             warning unless this is False. In any case, a wait without a timeout inside `atomic()` raises LockTimeout
             after `default_timeout`.
+        reentrant: let the owner acquire the lock again, through any re-entrant handle of this coordinator. The owner is
+            the running asyncio task, or else the thread or greenlet. It immediately gets the same hold, or LockLost if
+            that hold is not valid. The options of the outermost acquisition apply, and its `ttl` is not renewed. Each
+            acquisition needs its own release, and `Lock.release` raises NotHeld for any caller but the owner. Cannot be
+            combined with `shared`, `permits` or `Hold.downgrade`.
 
         A TTL starts when the lock is granted. If the request had to wait, coord renews the hold once before returning
         it. The TTL expires on the holder first, because the holder measures it from just before it sends a renewal, and
@@ -404,6 +410,7 @@ class Coordinator:
             cached=cached,
             metric_label=metric_label,
             until_commit=until_commit,
+            reentrant=reentrant,
         )
         return locks.for_application(lock)
 
@@ -424,6 +431,7 @@ class Coordinator:
         cached: bool = False,
         metric_label: str | None = None,
         until_commit: bool = True,
+        reentrant: bool = False,
     ) -> Decorator[NoReturn]: ...
 
     @overload
@@ -443,6 +451,7 @@ class Coordinator:
         cached: bool = False,
         metric_label: str | None = None,
         until_commit: bool = True,
+        reentrant: bool = False,
     ) -> Decorator[None]: ...
 
     @guesses.usage('@here.locked("name")')
@@ -462,6 +471,7 @@ class Coordinator:
         cached: bool = False,
         metric_label: str | None = None,
         until_commit: bool = True,
+        reentrant: bool = False,
     ) -> Decorator[None]:
         """Decorate a function so that each call holds the lock. A parameter named `hold` receives the `Hold`.
 
@@ -508,6 +518,7 @@ class Coordinator:
             cached=cached,
             metric_label=metric_label,
             until_commit=until_commit,
+            reentrant=reentrant,
         )
 
     @guesses.usage('@here.once("name", key=lambda: str(date.today()))')

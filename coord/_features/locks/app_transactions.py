@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import Protocol
 
 from coord._features.calls.caller import Caller, CallerVar
-from coord._features.locks.reentry import Keeper
+from coord._features.locks.reentry import KeeperSource
 from coord._records.names import shown_lock
 
 
-class AppTransactions(Protocol):
+class AppTransactions(KeeperSource, Protocol):
     """The transactions of the calling thread or task. No method sends a query."""
 
     def may_be_open(self) -> bool:
@@ -17,12 +17,6 @@ class AppTransactions(Protocol):
 
     async def is_open_in_task(self) -> bool:
         """Return whether the calling task is inside a transaction. May wait for the thread that runs its queries."""
-
-    def keepers(self) -> list[Keeper] | None:
-        """Return a keeper for each open transaction, which ends with it. Return None if a lock cannot be kept."""
-
-    def warn_of_release(self, label: str) -> None:
-        """Warn if the caller is inside a transaction, because it releases the lock with this metric label."""
 
     def job_error(self, run: str) -> Exception:
         """Return the error for `run`, such as "a run of job 'mail'", which would start inside a transaction."""

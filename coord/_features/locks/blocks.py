@@ -32,6 +32,8 @@ class LockBlock:
     scope: Scope
     #: The `Hold`; None while the block waits for the lock.
     hold: Any = None
+    #: The block's `coord._features.locks.reentry.Entry`, if the hold's uses are counted.
+    entry: Any = None
     pid: int = field(default_factory=os.getpid)
     #: Set if a generator has entered the block during an ASGI request.
     origin: streams.Origin | None = None
@@ -44,7 +46,9 @@ class LockBlock:
     def abandon(self) -> None:
         """Unregister the block, and release its hold in the background. Idempotent."""
         remove(self)
-        if self.hold is not None:
+        if self.entry is not None:
+            self.entry.abandon()
+        elif self.hold is not None:
             state_of(self.hold).withdraw_or_release()
 
 

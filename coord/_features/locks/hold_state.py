@@ -84,6 +84,8 @@ class HoldState:
     lost_at = -math.inf
     #: A weak reference to the thread or task that has called `acquire`. None for a `with` block.
     user: Callable[[], object] | None = None
+    #: The `coord._features.locks.reentry.Retained` of a hold that is re-entrant, or that a transaction may keep.
+    uses: Any = None
     _loss_message = ""
     #: The due time of the current TTL timer. Timers that were set for another time do nothing.
     _timer_due = math.inf
@@ -315,7 +317,8 @@ class HoldState:
         Call this before the block is unregistered, because a stop may close the session from then on.
         """
         request = self.request
-        request.promises.clear()
+        if self.uses is None or len(self.uses.entries) < 2:  # an outer block still relies on its promises
+            request.promises.clear()
         self.lose_if_cut_short()
         if self.is_held():
             return True

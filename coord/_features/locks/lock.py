@@ -35,7 +35,7 @@ from coord._features.calls.steps import Steps, W, WaitStep, run
 from coord._features.locks import blocks, closing, reentry
 from coord._features.locks.app_transactions import APP_TRANSACTIONS, AppTransactions
 from coord._features.locks.hold import Hold as Hold
-from coord._features.locks.hold import await_lease, check_granted, leave, set_retention
+from coord._features.locks.hold import await_lease, check_granted, give_up, leave, why_not_held
 from coord._features.locks.hold_state import Phase, request_of, state_of
 from coord._features.locks.lost_waits import guarded
 from coord._features.running.recording import record_loss, record_request, record_skip
@@ -65,6 +65,9 @@ if TYPE_CHECKING:
 DELAY_SECONDS_MAX = 60.0
 #: How long a shared request waits before it checks whether it is waiting for its own caller.
 _NESTED_CHECK_SECONDS = 0.25
+
+#: Explains why a caller cannot acquire a lock that it already holds.
+NOT_REENTRANT = "Locks are not re-entrant unless every use passes reentrant=True"
 
 _thread_waiter = methodcaller("waiter")
 
@@ -126,7 +129,7 @@ class Lock:
     """A handle on a lock. It can be created before the coordinator starts, and sends no request until `acquire`.
 
     The lock is owned by the handle, not by a thread. Any thread may release it, and two handles exclude each other even
-    within one process. `acquire` is not re-entrant.
+    within one process. A lock with `reentrant=True` belongs to a task or thread instead; see `Coordinator.lock`.
 
     Concurrent `with` blocks on one handle also exclude each other. Each block has its own request and token, and
     releases exactly that hold, even if it ends on another thread. Requests are granted by priority, then in order of
@@ -155,6 +158,9 @@ class Lock:
     #: Whether the application chose the name, and it has one of coord's own prefixes.
     _may_be_reserved = False
     _is_optional = False
+    _reentrant = False
+    #: The latest use of a hold through this handle, if the uses are counted.
+    _entry: reentry.Entry | None = None
     _value = b""
     #: The number of `__exit__` calls that could not be matched to a block.
     _unmatched_exits = 0
@@ -175,6 +181,7 @@ class Lock:
         cached: bool = False,
         metric_label: str | None = None,
         until_commit: bool = True,
+        reentrant: bool = False,
     ) -> None:
         """Create a lock handle. See `Coordinator.lock` for the arguments."""
         name = check_name(name, "lock", commands.LOCK_NAME_BYTES_MAX)
@@ -194,6 +201,13 @@ class Lock:
                 "cached=True cannot be combined with permits or ttl, because the group must assign each slot and start "
                 "each TTL. Remove one of the options."
             )
+        if reentrant:
+            if shared or permits != 1:
+                raise ConfigurationError(
+                    "reentrant=True cannot be combined with shared or permits, because a re-entrant lock has exactly "
+                    "one owner. Remove one of the options."
+                )
+            self._reentrant = True
         lock_delay = check_delay(lock_delay)
         ttl = check_ttl(ttl)
         timeout = in_seconds(timeout)
@@ -256,10 +270,12 @@ class Lock:
         return self._acquire(Acquisition(self, blocking, in_seconds(timeout), ref(threading.current_thread())))
 
     def _acquire(self, acquisition: Acquisition) -> Hold | None:
-        if acquisition.waits_forever and blocks.in_tasks:
+        if acquisition.waits_forever and blocks.in_tasks and acquisition.owned is None:
             self._check_event_loop()
         try:
-            if self._transactions is None:
+            if acquisition.owned is not None:
+                acquisition.reenter(acquisition.owned)
+            elif self._transactions is None:
                 run(guarded(self._caller, acquisition.steps(_thread_waiter, self._is_nested)))
             else:
                 run(guarded(self._caller, self._steps_in_transactions(acquisition)))
@@ -299,14 +315,14 @@ class Lock:
         attach(self, caller, block)
         acquisition = Acquisition(self, True, self.timeout, None, in_block=True)
         try:
-            if blocks.may_have_any(self._key):
+            if blocks.may_have_any(self._key) and not self._reentrant:
                 self._check_not_reentered()
             blocks.add(block)
             hold = self._acquire(acquisition)
             if hold is None:
                 raise timed_out(self)
-            block.hold = hold
-            check_granted(hold)
+            block.entry, block.hold = acquisition.entry, hold
+            check_granted(hold, block.entry)
             return hold
         except BaseException:
             blocks.remove(block)
@@ -326,7 +342,7 @@ class Lock:
                 try:
                     was_covered = state_of(block.hold).end_block()
                     blocks.remove(block)
-                    leave(block.hold, error, was_covered)
+                    leave(block.hold, error, was_covered, block.entry)
                 except BaseException:
                     block.abandon()
                     raise
@@ -335,6 +351,8 @@ class Lock:
                         self._settle_unmatched(0)
             elif not self._is_acquired() and blocks.of_handle(self, self._key):
                 self._settle_unmatched(1)
+            elif self._reentrant:
+                leave(hold_to_release(self), error)
             else:
                 # `acquire()` followed by `ExitStack.push(lock)`.
                 assert self._hold or self._transactions, "__exit__ was called without a matching __enter__"
@@ -370,7 +388,6 @@ class Lock:
             value=self._value,
             cached=self._cached,
             metric_label=self._metric_label,
-            before_release=None if self._transactions is None else self._is_retained,
         )
 
     def _steps_in_transactions(self, acquisition: Acquisition) -> Steps:
@@ -386,40 +403,34 @@ class Lock:
         if acquisition.hold is None and is_limited:
             raise timed_out_in_transaction(self)
 
-    def _is_retained(self, hold: Hold) -> bool:
-        """Pass a hold that is being released to the caller's transactions. Return whether the lock must stay held."""
-        assert self._transactions is not None
-        retained, keepers = reentry.of_hold(hold), None
-        if retained is not None and not retained.entries:
-            return retained.is_needed()  # it was already released inside its block
-        if self._until_commit:
-            keepers = self._transactions.keepers() if self.permits == 1 and not hold.shared else None
-        if (keepers or retained) and not reentry.await_protection(hold):
-            keepers = retained = None  # the ordinary release reports the loss
-        if keepers is None and retained is None and self._until_commit:
-            self._transactions.warn_of_release(request_of(hold).metric_label)
-        if not keepers and retained is None:
-            return False
-        for keeper in keepers or ():
-            keeper.keep(hold)
-        if (retained := reentry.of_hold(hold)) is None or not retained.leave():
-            return False
+    def _free(self, hold: Hold) -> None:
+        """Make the handle available to other threads, because it no longer uses `hold`."""
         with self._mutex:
-            if self._hold is hold:  # the handle is free for other threads
+            if self._hold is hold:
                 self._hold = None
-        return True
 
     def _current_hold(self) -> Hold | None:
         """Return the `Hold` of the enclosing `with` block on this handle. Outside a block, return the latest `Hold`."""
+        if self._reentrant and (owned := reentry.of_owner(self._caller, self.name)) is not None:
+            return owned.hold
         block = blocks.innermost([block for block in self._active_blocks() if block.handle is self and block.hold])
         return self._hold if block is None else block.hold
 
     def _is_acquired(self) -> bool:
         """Return whether this handle has a hold from `acquire`."""
+        if self._reentrant:
+            owned = reentry.of_owner(self._caller, self.name)
+            return owned is not None and owned.acquired() is not None
         return self._user is not None and self._hold is not None and not state_of(self._hold).has_ended
 
     def _ending(self, caller: FrameType) -> blocks.LockBlock | None:
-        return blocks.ending(blocks.of_handle(self, self._key), caller, self._is_acquired())
+        own, is_acquired = blocks.of_handle(self, self._key), self._is_acquired()
+        block = blocks.ending(own, caller, is_acquired)
+        if block is None and self._reentrant and not is_acquired:
+            # The blocks of one owner have the same hold, so it does not matter which one ends.
+            owned = reentry.of_owner(self._caller, self.name)
+            block = next((each for each in reversed(own) if each.entry.retained is owned), None)
+        return block
 
     def _settle_unmatched(self, more: int) -> None:
         """Add `more` to the count of unmatched `__exit__` calls. A call is unmatched if its block is unknown.
@@ -438,11 +449,12 @@ class Lock:
         """Mark this handle as busy until `hold` has ended. Raises AlreadyHeld if the handle is already busy.
 
         A `with` block queues for the lock instead if the other hold belongs to another block, live thread or task.
+        So does every request of a re-entrant handle.
         """
         if self._pid != os.getpid():
             # In a forked child the handle is free: its hold belongs to the parent.
             self._mutex, self._hold, self._pid, self._unmatched_exits = new_rlock(), None, os.getpid(), 0
-        if self._keep(hold, user):
+        if self._keep(hold, user) or self._reentrant:
             return
         busy, before = self._hold, self._user
         requester = threading.current_thread() if user is None else user()
@@ -451,9 +463,7 @@ class Lock:
 
     def _busy(self, hold: Hold | None) -> AlreadyHeld:
         what = "already holds the lock" if hold and request_of(hold).notified else "is being acquired by another thread"
-        return AlreadyHeld(
-            f"This handle on lock {self.name!r} {what}, and locks are not re-entrant. Use one handle per holder."
-        )
+        return AlreadyHeld(f"This handle on lock {self.name!r} {what}. {NOT_REENTRANT}. Use one handle per holder.")
 
     def _keep(self, hold: Hold, user: ref[Any] | None) -> bool:
         """Store `hold` as this handle's latest `Hold` and return True, or return False if the handle is busy."""
@@ -469,7 +479,7 @@ class Lock:
         """Return the `with` blocks that are holding or waiting for this lock, and may depend on the calling thread."""
         found = blocks.near_caller(self._key)
         found = [block for block in found if block.hold is None or not state_of(block.hold).has_ended]
-        return found and [block for block in found if block.hold is None or not reentry.is_idle(block.hold)]
+        return found and [block for block in found if block.entry is None or block.entry.is_open]
 
     def _check_not_reentered(self) -> None:
         """Raise AlreadyHeld if the caller is inside a `with` block on this handle.
@@ -488,14 +498,14 @@ class Lock:
         This happens when all permits are held by blocks that cannot exit while this thread waits.
         """
         holding = [block for block in self._active_blocks() if block.hold]
-        rivals = [block for block in holding if not (self.shared and reentry.is_shared(block.hold))]
+        rivals = [block for block in holding if not (self.shared and _is_shared(block))]
         if self.permits > 1:
             # A producer may take permits through separate handles, and pass them to threads that release them.
             rivals = [block for block in rivals if block.handle is self]
         if rivals and sum(block.scope.needs_this_thread() for block in rivals) >= self.permits:
             raise AlreadyHeld(
-                f"This thread is inside a `with` block that holds lock {self.name!r}, and would wait for itself. Locks "
-                "are not re-entrant, and a shared lock cannot be upgraded. Exit the block first, or use a timeout."
+                f"This thread is inside a `with` block that holds lock {self.name!r}, and would wait for itself. "
+                f"{NOT_REENTRANT}, and a shared lock cannot be upgraded. Exit the block first, or use a timeout."
             )
 
     def _is_nested(self) -> bool:
@@ -516,6 +526,11 @@ class Lock:
 
 class Acquisition:
     """The steps to acquire a lock, shared by threads and asyncio tasks."""
+
+    #: The caller's own hold on a re-entrant lock. If there is one, call `reenter` instead of running the steps.
+    owned: reentry.Retained | None = None
+    #: This acquisition's use of `hold`, if the lock is re-entrant or a transaction may keep it.
+    entry: reentry.Entry | None = None
 
     def __init__(
         self, lock: Lock, blocking: bool, timeout: float | None, user: ref[Any] | None, *, in_block: bool = False
@@ -539,16 +554,42 @@ class Acquisition:
         #: The timeout of the whole call.
         self.seconds = seconds if self._waits else caller.default_timeout
         self.waits_forever = self.seconds == FOREVER
+        #: Whether a single attempt fails immediately while the group is known to have no quorum.
+        self.fails_fast = True
+        #: The hold being acquired. After the last step it is held, or is None if it was not granted in time.
+        self.hold: Hold | None = None
+        if lock._reentrant:
+            self.owned = reentry.of_owner(caller, lock.name)
+            if self.owned is not None:
+                return
         #: None if the coordinator has yet to start.
         self._loop = None if caller.is_deferred else caller.running_loop()
         if self._loop is not None:
             self._loop.check()
         if self._waits and self.waits_forever and blocks.may_have_any(lock._key):
             lock._check_not_inside()
-        #: Whether a single attempt fails immediately while the group is known to have no quorum.
-        self.fails_fast = True
-        #: The hold being acquired. After the last step it is held, or is None if it was not granted in time.
-        self.hold: Hold | None = None
+
+    def reenter(self, owned: reentry.Retained) -> None:
+        """Enter the caller's own hold again. Raises LockLost if it is not valid. Never blocks, and sends nothing."""
+        state = state_of(owned.hold)
+        if not state.is_held():
+            raise why_not_held(owned.hold)
+        state.user = state.user or self._user  # a stop must wait for a call of `acquire` that outlasts its block
+        self._enter(owned)
+
+    def _enter(self, retained: reentry.Retained) -> None:
+        lock = self._lock
+        transactions = lock._transactions if lock._until_commit else None
+        entry = reentry.Entry(retained, lock.shared, transactions, lock._free, self._in_block)
+        self.entry = lock._entry = entry  # first, so that `cancel` finds it after an interrupt
+        self.hold = retained.hold
+        retained.entries[entry] = True
+
+    def _own(self) -> None:
+        """Make the caller the owner of the re-entrant lock that it has acquired."""
+        assert self.entry is not None
+        state_of(self.entry.hold).user = self._user
+        self.entry.retained.own()
 
     def steps(
         self, new_waiter: Callable[[Loop], W], is_nested: Callable[[], bool] | None = None
@@ -589,6 +630,8 @@ class Acquisition:
                 return
         if lock._hold is not hold:  # another thread or task was using the handle
             lock._keep(hold, self._user)
+        if lock._reentrant:
+            self._own()
 
     def limit_in_transaction(self) -> bool:
         """Limit an endless wait to `default_timeout` if the caller may be in a transaction. Return whether it was.
@@ -609,17 +652,17 @@ class Acquisition:
         self.seconds = FOREVER
 
     def steps_to_enter(self, retained: reentry.Retained) -> Steps:
-        """Like `steps`, for a lock that the calling thread has retained."""
+        """Like `steps`, for a lock that the calling thread has kept."""
         lock, hold = self._lock, retained.hold
         try:
             lock._occupy(hold, self._user, self._in_block)
-            if (yield from retained.enter(lock.shared, lock._ttl, self.seconds if self._waits else 0.0)):
-                self.hold = hold
-                set_retention(hold, lock._is_retained)
+            if (yield from retained.revive(lock._ttl, self.seconds if self._waits else 0.0)):
+                self._enter(retained)
+                if lock._reentrant:
+                    self._own()
         finally:
-            with lock._mutex:
-                if self.hold is None and lock._hold is hold:
-                    lock._hold = None
+            if self.hold is None:
+                lock._free(hold)
 
     def _new_attempt(self, loop: Loop, new_waiter: Callable[[Loop], W]) -> tuple[Hold, W]:
         """Occupy the handle with a new hold, which either comes from the cache or is ready to be requested."""
@@ -629,6 +672,8 @@ class Acquisition:
                 closing.check_acquire(lock._caller, lock.name)
             waiter = new_waiter(loop)
             hold = self.hold = lock._new_hold(loop, waiter.done, self._waits)
+            if lock._reentrant or lock._transactions is not None:
+                self._enter(reentry.Retained(hold))
             record_request(state_of(hold))
             if lock._is_optional:
                 request_of(hold).is_optional = True
@@ -693,8 +738,13 @@ class Acquisition:
         """Withdraw the request, or release the lock if it was granted. Idempotent."""
         hold = self.hold
         if hold is not None:
-            state_of(hold).withdraw_or_release()
-            self.hold = None
+            give_up(hold, self.entry)
+            self.hold = self.entry = None
+
+
+def _is_shared(block: blocks.LockBlock) -> bool:
+    """Return whether the application uses the block's hold as a shared lock."""
+    return bool(block.hold.shared or (block.entry is not None and block.entry.is_shared))
 
 
 def _check_not_behind_writer(lock: Lock, hold: Hold) -> None:
@@ -705,8 +755,8 @@ def _check_not_behind_writer(lock: Lock, hold: Hold) -> None:
         if queue and not queue[0].shared and request.state == WAITING:
             raise AlreadyHeld(
                 f"Cannot acquire shared lock {lock.name!r} again inside a block that holds it. An exclusive request "
-                "is waiting for that block, and this request is queued behind it. Locks are not re-entrant. Acquire "
-                "the lock only in the outer block."
+                "is waiting for that block, and this request is queued behind it. Shared locks are not re-entrant. "
+                "Acquire the lock only in the outer block."
             )
 
 
@@ -808,11 +858,22 @@ def publishing(lock: Lock, value: bytes) -> Lock:
 
 def hold_to_release(lock: Lock) -> Hold:
     """Return the hold that `Lock.release` ends, or raise NotHeld. Blocks only to start a deferred coordinator."""
+    if lock._reentrant:
+        if (owned := reentry.of_owner(lock._caller, lock.name)) is None:
+            raise NotHeld(
+                f"lock {lock.name!r} cannot be released: it is re-entrant, and this task or thread does not hold it. "
+                "Release it once for each acquisition, in the task or thread that acquired it."
+            )
+        return owned.hold
     lock._caller.running_loop()
     hold = lock._current_hold()
     if hold is None or not request_of(hold).notified or state_of(hold).phase is Phase.GIVEN_UP:
         raise NotHeld(f"lock {lock.name!r} cannot be released: this handle does not hold it")
     return hold
+
+
+def is_reentrant(lock: Lock) -> bool:
+    return lock._reentrant
 
 
 def labelled(lock: Lock, label: str) -> Lock:
@@ -841,7 +902,9 @@ def abandon(lock: Lock) -> None:
     Call this in an `except BaseException` clause around both `acquire` and the normal release. A signal handler may
     raise before the result of `acquire` is stored, or before the release starts.
     """
-    if lock._hold is not None:
+    if lock._entry is not None:
+        lock._entry.abandon()
+    elif lock._hold is not None:
         state_of(lock._hold).withdraw_or_release()
 
 

@@ -1,6 +1,8 @@
-"""Lets a hold outlive the block that acquired it, and lets the same thread enter that hold again.
+"""Counts the uses of a hold, for re-entrant locks and for locks that outlive the block that acquired them.
 
-A `Retained` hold is released when it has no entry and no `Keeper`. This module does not know what a keeper stands for.
+A `Retained` hold is released when it has no `Entry` and no `Keeper`. The owner of a re-entrant lock can add entries at
+any time, and the thread of a kept hold can enter it when it is idle. This module does not know what a keeper stands
+for.
 
 No mutex is used, because a finalizer may end a keeper on any thread. Each side updates its own field before it reads
 the other's, and a second release does nothing.
@@ -8,17 +10,22 @@ the other's, and a second release does nothing.
 
 from __future__ import annotations
 
+import os
 import threading
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from contextlib import suppress
-from dataclasses import dataclass, field
-from typing import Any
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Protocol
+from weakref import WeakKeyDictionary
 
 from coord._features.calls.caller import Caller, CallerVar, caller_of
 from coord._features.calls.steps import Steps, run
-from coord._features.locks.hold import Hold, await_lease, set_retention
+from coord._features.locks.hold import Hold, await_lease
 from coord._features.locks.hold_state import Phase, request_of, state_of
+from coord._features.locks.left_calls import LeftCalls
 from coord._logs.logs import Log
+from coord._platform.owners import current_owner
 from coord.errors import CoordError, LockLost, OutcomeUnknown
 
 _log = Log("coord.locks")
@@ -26,27 +33,134 @@ _log = Log("coord.locks")
 #: The TTL in seconds that stands for none, because the group cannot remove a TTL from a hold.
 _ENDLESS_TTL = 9e8
 
+#: The name of a lock, a process and a thread. A forked child is not its parent, and under gevent a greenlet can find
+#: the task of another greenlet running.
+_Place = tuple[str, int, int]
 
-@dataclass(slots=True, eq=False)
+
+class KeeperSource(Protocol):
+    """The transactions of the calling thread or task, as far as they keep locks."""
+
+    def keepers(self) -> list[Keeper] | None:
+        """Return a keeper for each open transaction, which ends with it. Return None if a lock cannot be kept."""
+
+    def warn_of_release(self, label: str) -> None:
+        """Warn if the caller is inside a transaction, because it releases the lock with this metric label."""
+
+
+@dataclass(slots=True, eq=False, repr=False)
+class Entry:
+    """One use of a hold, by a block or by a call of `acquire`. It ends only once, so it cannot end another use."""
+
+    retained: Retained
+    #: Whether the application asked for a shared lock. A kept hold stays exclusive.
+    is_shared: bool
+    #: The transactions that keep the hold if the entry ends inside them.
+    transactions: KeeperSource | None
+    #: Frees the entry's handle if the hold outlives the entry.
+    on_outlived: Callable[[Hold], None]
+    in_block: bool = False
+
+    @property
+    def hold(self) -> Hold:
+        return self.retained.hold
+
+    @property
+    def is_open(self) -> bool:
+        return self in self.retained.entries
+
+    def at_exit(self) -> Entry:
+        """Return the entry that this one's block ends. After `release()` and `acquire()`, that is the new entry."""
+        current = None if self.is_open else self.retained.owners_current()
+        return (current and current.acquired()) or self
+
+    def leave(self, may_keep: bool) -> bool:
+        """End the entry, and return whether the hold is still needed. If it is not, the caller must release it.
+
+        may_keep: false if the hold is lost, so that only other entries can still need it.
+        """
+        retained = self.retained
+        if not self.is_open:
+            return retained.is_needed()  # it was already released inside its block
+        keepers: list[Keeper] | None = []
+        if may_keep and self.transactions is not None:
+            is_exclusive = request_of(self.hold).permits == 1 and not self.hold.shared
+            keepers = self.transactions.keepers() if is_exclusive else None
+        if may_keep and (not (keepers or retained.thread) or _await_protection(self.hold)):
+            for keeper in keepers or ():
+                keeper.keep(retained)
+        elif len(retained.entries) == 1:
+            retained.keepers.clear()  # the ordinary release reports the loss
+        if self._end():
+            return True
+        if keepers is None and self.transactions is not None:
+            self.transactions.warn_of_release(request_of(self.hold).metric_label)
+        return False
+
+    def abandon(self) -> None:
+        """End the entry, and release the hold in the background unless it is still needed. Idempotent."""
+        if not self._end():
+            state_of(self.hold).withdraw_or_release()
+
+    def _end(self) -> bool:
+        retained = self.retained
+        was_open = retained.entries.pop(self, False)
+        if not retained.entries:
+            retained.disown()
+        if (is_needed := retained.is_needed()) and was_open:
+            self.on_outlived(self.hold)
+        return is_needed
+
+
 class Retained:
-    """A hold that belongs to a thread instead of a handle."""
+    """The uses of a hold that may have more than one."""
 
-    hold: Hold
-    thread: threading.Thread
-    #: The blocks and `acquire` calls that have entered the hold, and have not left it.
-    entries: int = 0
-    #: Whether the entries asked for a shared lock. The hold stays exclusive.
-    is_shared: bool = False
-    keepers: set[Keeper] = field(default_factory=set)
+    #: The thread whose transaction has kept the hold.
+    thread: threading.Thread | None = None
+    #: The item of `_OWNED` that lists, or has listed, the hold.
+    _owned: tuple[dict[_Place, Retained], _Place] | None = None
+
+    def __init__(self, hold: Hold) -> None:
+        self.hold = hold
+        #: The open entries, oldest first.
+        self.entries: dict[Entry, bool] = {}
+        self.keepers: set[Keeper | LeftCalls] = set()
+        state_of(hold).uses = self
+
+    @property
+    def is_owned(self) -> bool:
+        return self.owners_current() is self
+
+    def owners_current(self) -> Retained | None:
+        """Return the hold that this hold's owner now has on the lock, which may be a later one."""
+        return None if self._owned is None else self._owned[0].get(self._owned[1])
+
+    def own(self) -> None:
+        """Let the running task, greenlet or thread enter the hold again until its last entry has ended."""
+        owned, place = _OWNED.get(caller_of(self.hold)).setdefault(current_owner(), {}), _place(self.hold.name)
+        self._owned = owned, place
+        owned[place] = self
+
+    def disown(self) -> None:
+        if self._owned is not None and self.is_owned:
+            self._owned[0].pop(self._owned[1], None)
+
+    def acquired(self) -> Entry | None:
+        """Return the latest entry that comes from `acquire`."""
+        return next((entry for entry in reversed(list(self.entries)) if not entry.in_block), None)
+
+    def next_to_end(self) -> Entry | None:
+        """Return the entry that a release ends: the latest one from `acquire`, or else that of the innermost block."""
+        return self.acquired() or next(reversed(list(self.entries)), None)
 
     def admits(self, shared: bool) -> bool:
-        """Return whether a request of the same thread may enter the hold. Only shared entries can overlap."""
+        """Return whether a request of the keeping thread may enter the hold. Only shared entries can overlap."""
         if self.entries:
-            return shared and self.is_shared
+            return shared and all(entry.is_shared for entry in list(self.entries))
         return shared or not self.hold.shared  # an entry may have downgraded the hold
 
-    def enter(self, shared: bool, ttl: float | None, seconds: float) -> Generator[Any, Any, bool]:
-        """Yield the steps of an entry, which restarts the TTL. Return False if the hold is not valid in `seconds`."""
+    def revive(self, ttl: float | None, seconds: float) -> Generator[Any, Any, bool]:
+        """Yield the steps that restart the TTL of a kept hold. Return False if the hold is not valid in `seconds`."""
         hold, state = self.hold, state_of(self.hold)
         if not state.is_held():
             yield from _await_lease(hold, seconds)
@@ -56,30 +170,36 @@ class Retained:
             longest = _ENDLESS_TTL if ttl is None or own_lease is None else max(ttl, own_lease.ttl)
             with suppress(LockLost, OutcomeUnknown):
                 hold.renew(min(longest, _ENDLESS_TTL))
-        if not state.is_held():
-            return False
-        self.is_shared = shared
-        self.entries += 1
-        return True
+        return state.is_held()
 
-    def leave(self) -> bool:
-        """End an entry. Return False if nothing else needs the hold, so that the caller must release it."""
-        self.entries = max(0, self.entries - 1)
-        return self.is_needed()
+    def keep_for(self, left: LeftCalls) -> None:
+        """Keep the hold until the executor calls of an inner block, which has ended, have returned."""
+        self.keepers.add(left)
+        left.then(partial(self.drop, left))
+
+    def drop(self, keeper: Keeper | LeftCalls) -> None:
+        """Remove a keeper, and release the hold in the background unless it is still needed."""
+        self.keepers.discard(keeper)
+        if self.is_needed():
+            return
+        if (state := state_of(self.hold)).has_ended:
+            state.release_if_kept()
+        else:
+            state.withdraw_or_release()
 
     def is_needed(self) -> bool:
         """Return whether the hold has an entry or a keeper. If not, forget the hold."""
-        state = state_of(self.hold)
-        if self.keepers or (self.entries and state.awaits_block(state.loop)):
+        if self.keepers or self.entries:
             return True
-        retained = _RETAINED.get(caller_of(self.hold))
-        if retained.get(self.hold.name) is self:
-            retained.pop(self.hold.name, None)
+        if self.thread is not None and (kept := _KEPT.get(caller_of(self.hold))).get(self.hold.name) is self:
+            kept.pop(self.hold.name, None)
         return False
 
 
-#: The retained holds by the name of their lock. They are exclusive, so a newer hold replaces only one that has ended.
-_RETAINED: CallerVar[dict[str, Retained]] = CallerVar(dict, per_lifetime=True)
+#: The kept holds by the name of their lock. They are exclusive, so a newer hold replaces only one that has ended.
+_KEPT: CallerVar[dict[str, Retained]] = CallerVar(dict, per_lifetime=True)
+#: The re-entrant holds of each owner. A lost hold stays here, even after a restart, until its entries have ended.
+_OWNED: CallerVar[WeakKeyDictionary[object, dict[_Place, Retained]]] = CallerVar(WeakKeyDictionary, per_lifetime=False)
 
 
 class Keeper:
@@ -88,14 +208,12 @@ class Keeper:
     def __init__(self) -> None:
         self._kept: dict[Retained, None] = {}
 
-    def keep(self, hold: Hold) -> None:
+    def keep(self, retained: Retained) -> None:
         """Keep an exclusive hold until `end`. It belongs to the calling thread from now on."""
-        if (retained := of_hold(hold)) is None:
-            retained = Retained(hold, threading.current_thread())
         retained.thread = threading.current_thread()
         self._kept[retained] = None
         retained.keepers.add(self)
-        _RETAINED.get(caller_of(hold))[hold.name] = retained
+        _KEPT.get(caller_of(retained.hold))[retained.hold.name] = retained
 
     def end(self) -> None:
         """Release the holds that nothing else needs. Their own thread waits for the group, as at the end of a block."""
@@ -106,27 +224,16 @@ class Keeper:
             for retained in kept:
                 is_own = retained.thread is threading.current_thread()
                 if is_own and not retained.is_needed() and state_of(retained.hold).is_held():
-                    set_retention(retained.hold, None)
                     retained.hold.release()
         except CoordError as error:
             _log.warning("lock %s: %s", state_of(retained.hold).shown_name, error)
         finally:
             # In an outage, waiting for each further release would take another timeout.
             for retained in kept:
-                retained.keepers.discard(self)
-                if not retained.is_needed():
-                    _release_in_background(retained.hold)
+                retained.drop(self)
 
 
-def _release_in_background(hold: Hold) -> None:
-    state = state_of(hold)
-    if state.has_ended:
-        state.release_if_kept()
-    else:
-        state.withdraw_or_release()
-
-
-def await_protection(hold: Hold) -> bool:
+def _await_protection(hold: Hold) -> bool:
     """Return whether `hold` excludes others. A thread waits up to `default_timeout` for an invalid lease to recover."""
     state = state_of(hold)
     if state.has_ended:
@@ -141,28 +248,24 @@ def _await_lease(hold: Hold, seconds: float) -> Steps:
     yield from await_lease(loop, hold, loop.clock() + seconds)
 
 
-def of_hold(hold: Hold) -> Retained | None:
-    retained = _RETAINED.get(caller_of(hold)).get(hold.name)
-    return retained if retained is not None and retained.hold is hold else None
+def _place(name: str) -> _Place:
+    return name, os.getpid(), threading.get_ident()
+
+
+def of_owner(caller: Caller, name: str) -> Retained | None:
+    """Return the re-entrant hold of the running task, greenlet or thread on a lock, even if that hold is lost."""
+    owned = _OWNED.get(caller).get(current_owner())
+    return owned.get(_place(name)) if owned else None
 
 
 def of_this_thread(caller: Caller, name: str) -> Retained | None:
-    """Return the calling thread's retained hold on a lock, unless that hold has ended."""
-    retained = _RETAINED.get(caller).get(name)
+    """Return the calling thread's kept hold on a lock, unless that hold has ended."""
+    retained = _KEPT.get(caller).get(name)
     if retained is None or retained.thread is not threading.current_thread() or state_of(retained.hold).has_ended:
         return None
     return retained
 
 
-def is_idle(hold: Hold) -> bool:
-    """Return whether the application has released `hold`, and only keepers still need it."""
-    return (retained := of_hold(hold)) is not None and not retained.entries
-
-
-def is_shared(hold: Hold) -> bool:
-    """Return whether the application uses `hold` as a shared lock."""
-    return hold.shared or ((retained := of_hold(hold)) is not None and retained.is_shared)
-
-
-def of_caller(caller: Caller) -> list[Retained]:
-    return list(_RETAINED.get(caller).copy().values())
+def kept_holds(caller: Caller) -> list[tuple[Hold, threading.Thread]]:
+    """Return the holds that a transaction has kept, with their threads."""
+    return [(each.hold, each.thread) for each in _KEPT.get(caller).copy().values() if each.thread is not None]

@@ -319,6 +319,7 @@ class Coordinator:
         cached: bool = False,
         metric_label: str | None = None,
         until_commit: bool = True,
+        reentrant: bool = False,
     ) -> Lock:
         """Return a handle on the lock `name`."""
         lock = self.sync.lock(
@@ -334,6 +335,7 @@ class Coordinator:
             cached=cached,
             metric_label=metric_label,
             until_commit=until_commit,
+            reentrant=reentrant,
         )
         return Lock(self, lock)
 
@@ -354,6 +356,7 @@ class Coordinator:
         cached: bool = False,
         metric_label: str | None = None,
         until_commit: bool = True,
+        reentrant: bool = False,
     ) -> AsyncDecorator[NoReturn]: ...
 
     @overload
@@ -373,6 +376,7 @@ class Coordinator:
         cached: bool = False,
         metric_label: str | None = None,
         until_commit: bool = True,
+        reentrant: bool = False,
     ) -> AsyncDecorator[None]: ...
 
     @guesses.usage('@here.locked("name")')
@@ -392,6 +396,7 @@ class Coordinator:
         cached: bool = False,
         metric_label: str | None = None,
         until_commit: bool = True,
+        reentrant: bool = False,
     ) -> AsyncDecorator[None]:
         """Decorate a coroutine function so that each call holds the lock. The function runs in the caller's task.
 
@@ -412,6 +417,7 @@ class Coordinator:
             cached=cached,
             metric_label=metric_label,
             until_commit=until_commit,
+            reentrant=reentrant,
         )
 
     @guesses.usage('@here.once("name", key=lambda: str(date.today()))')

@@ -164,7 +164,6 @@ class Publisher:
         except Exception as error:
             if not self._closed and self._warning.is_first():
                 state = "Until writes succeed, other processes report stale counts for this process."
-                state = with_remedy(state, error)
                 _log.warning(
                     "Cannot write metrics to %s: %r. %s", self.directory.path, error, with_remedy(state, error)
                 )

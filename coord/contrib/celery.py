@@ -184,11 +184,15 @@ class LeaderScheduler(Scheduler):  # type: ignore[misc]  # celery has no types
                     self._store(leadership, entry)
                 except QuotaExceeded as error:  # the entries that already have a key can still be sent
                     _logger.warning("beat: cannot store the state of %s: %s", name, error)
+                    entry.last_run_at = entry.default_now()  # an entry that stays due would block the others
         self.populate_heap()
         self._read_under = leadership
 
     def _restore(self, entry: Any, row: list[Any] | None) -> None:
         """Restore the entry's last run time and run count from `row`. Without a valid row, treat the entry as new."""
+        if row is not None and not _is_valid(row):
+            _logger.warning("beat: reset entry %s because its record is not valid: %.200r", entry.name, row)
+            row = None
         if row is not None and _settings_changed(row[2:], self._settings()):
             _logger.warning(
                 "beat: reset entry %s because [timezone, enable_utc] changed from %s to %s",
@@ -223,6 +227,14 @@ class LeaderScheduler(Scheduler):  # type: ignore[misc]  # celery has no types
         key = f"{prefix}{name}"
         # `add_periodic_task` names an entry after its task and arguments, so names can have any length.
         return key if len(key.encode()) <= KEY_BYTES_MAX else prefix + hashlib.sha256(key.encode()).hexdigest()
+
+
+def _is_valid(row: Any) -> bool:
+    """Return whether `row` starts with a time and a count. A mistaken edit must not crash beat on every host."""
+    with suppress(LookupError, TypeError, ValueError):
+        datetime.fromisoformat(row[0])
+        return isinstance(row[1], int)
+    return False
 
 
 def _settings_changed(stored: list[Any], current: list[Any]) -> bool:

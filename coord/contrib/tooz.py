@@ -239,9 +239,11 @@ class CoordDriver(CoordinationDriverCachedRunWatchers, CoordinationDriverWithExe
                 hold = self.client.lock(f"tooz-leader/{_quoted(group_id)}").acquire(blocking=False)
                 if hold is None:
                     continue
-                with _released_on_error(hold), self._config.transaction() as change:
-                    change.require(hold)
-                    change.put(f"tooz-leader/{_quoted(group_id)}", self._own_id, ephemeral=True)
+                with _released_on_error(hold):
+                    self._delete_leader(group_id, hold)  # a put fails if a former leader's session still owns the key
+                    with self._config.transaction() as change:
+                        change.require(hold)
+                        change.put(f"tooz-leader/{_quoted(group_id)}", self._own_id, ephemeral=True)
             self._leading[group_id] = hold
             hooks.run(coordination.LeaderElected(group_id, self._own_id))
 
@@ -249,13 +251,22 @@ class CoordDriver(CoordinationDriverCachedRunWatchers, CoordinationDriverWithExe
         return self._begin(lambda: self._config.get(f"tooz-leader/{_quoted(group_id)}", linearizable=True))
 
     def stand_down_group_leader(self, group_id: bytes) -> bool:
-        hold = self._leading.pop(group_id, None)
-        if hold is None or not hold.held():
+        hold = self._leading.get(group_id)
+        if hold is None:
+            return False
+        if not hold.held():
+            state_of(hold).withdraw_or_release()  # its lease could recover, and no other member would be elected
             return False
         with translated():
-            self._config.delete(f"tooz-leader/{_quoted(group_id)}")
+            self._delete_leader(group_id, hold)
+            self._leading.pop(group_id, None)  # only now, so that a failed call can be repeated
             hold.release()
         return True
+
+    def _delete_leader(self, group_id: bytes, hold: Hold) -> None:
+        with self._config.transaction() as change:
+            change.require(hold)
+            change.delete(f"tooz-leader/{_quoted(group_id)}")
 
     def get_lock(self, name: bytes) -> CoordLock:
         return CoordLock(self, name)

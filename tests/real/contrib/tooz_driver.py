@@ -11,6 +11,7 @@ import pytest
 from tooz import coordination
 
 import coord
+from real.contrib import tooz_failures
 from support.ports import free_addresses
 
 Start = Callable[[str], Any]
@@ -125,6 +126,12 @@ def errors_are_translated(start: Start) -> None:
         here.heartbeat()
 
 
+def calls_fail(start: Start) -> None:
+    one, other = start("one"), start("other")
+    for scenario in tooz_failures.SCENARIOS:
+        scenario(one, other)
+
+
 if __name__ == "__main__":
     for scenario in (
         joining_and_deleting_a_group_exclude_each_other,
@@ -133,6 +140,7 @@ if __name__ == "__main__":
         a_lock_that_cannot_be_checked_is_not_kept,
         concurrent_joins_race_with_a_deletion,
         errors_are_translated,
+        calls_fail,
     ):
         with group() as start:
             scenario(start)

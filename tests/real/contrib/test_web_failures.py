@@ -11,7 +11,6 @@ from unittest import mock
 import flask
 import httpx
 import pytest
-from starlette.applications import Starlette
 
 import coord
 import coord.contrib.flask
@@ -47,7 +46,7 @@ async def call(app, scope, *events):
 
 
 def test_a_cancelled_lifespan_stops_the_coordinator(here):
-    app = asgi.Middleware(Starlette(), here)
+    app = asgi.Middleware(lambda *arguments: asyncio.sleep(0), here)  # it has no lifespan that could report a failure
     with pytest.raises(asyncio.CancelledError):
         asyncio.run(call(app, dict(SERVER), {"type": "lifespan.startup"}, asyncio.CancelledError))
     with pytest.raises(coord.ClosedError):

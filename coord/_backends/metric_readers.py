@@ -36,6 +36,7 @@ from coord._records.set_summary import Overview
 from coord._records.timetable import period_key
 from coord._reporting.indexed_state import IndexedState
 from coord._reporting.job_index import job_summaries
+from coord._reporting.survey_problems import clock_error
 from coord.errors import ClosedError, CoordError, QueueFull, Unavailable
 from coord.metrics.by_name import MetricsReading
 from coord.metrics.families import Sample, activity_sample, client_sample, member_sample
@@ -61,9 +62,11 @@ def _paused(pauses: list[Pause], now: float) -> list[tuple[str, float]]:
     return [(name, max(0.0, now - pause.since)) for name, pause in active_pauses(pauses, now).items()]
 
 
-def with_state(reading: MetricsReading, copy: IndexedState, loop: Loop, *, has_group: bool) -> MetricsReading:
+def with_state(
+    reading: MetricsReading, copy: IndexedState, loop: Loop, *, has_group: bool, clock_error: float = 0.0
+) -> MetricsReading:
     """Add the metrics that are derived from the replicated state to `reading`."""
-    now = loop.wall_clock()
+    now = loop.wall_clock() - clock_error
     overview = copy.schedule_index.overview(job_summaries(copy, now, complete=True), now, complete=True)
     shards = copy.shard_index.summaries()
     reading.sample.gauges["coord_shards_items",] = sum(one.items for one in shards)
@@ -300,7 +303,8 @@ class MemberReader(WorkerReader):
         # A member without a leader may not know the newest sessions.
         is_current = replica.core.leader is not None and len(sessions) <= _SESSIONS_MAX
         reading = super().read()._replace(sessions=tuple(sessions) if is_current else None)
-        return with_state(reading, replica, self._loop, has_group=replica.can_send)
+        error = clock_error(replica.survey.clocks())
+        return with_state(reading, replica, self._loop, has_group=replica.can_send, clock_error=error)
 
     def _sample(self) -> Sample:
         status = self.status()

@@ -31,6 +31,7 @@ from coord._reporting.group_facts import GroupFacts
 from coord._reporting.member_problems import cannot_commit, why_no_commit
 from coord._reporting.problem_fields import problem_fields
 from coord._reporting.redaction import redacted_reason, redacted_report
+from coord._reporting.survey_problems import clock_error
 from coord.errors import CoordError, Unavailable
 from coord.transports.zeromq import ZeroMQTransport
 
@@ -158,11 +159,15 @@ class Health(ABC):
         deadline, report, cache = clock() + seconds, self._cached_report(), JOB_CACHE.get(self._caller)
         listing, problem = cache.listing, report["problem"]
         if not problem:
+            facts = facts_in(report)
+            # The clock of a member on another machine says nothing about this one.
+            is_local = facts.members is not None and self._caller.view.local_member() == facts.members["member"]
+            cache.clock_error = clock_error(facts.members["survey"]["clocks"]) if facts.members and is_local else 0.0
             try:
                 listing, failure = cache.get(self._caller, max(0.0, deadline - clock()))
             except Unavailable as error:
                 failure = str(error)
-            problem = facts_in(report).why_outdated or failure
+            problem = facts.why_outdated or failure
         if redact:
             return report, listing and listing.redacted, redacted_reason(problem)
         return report, listing, problem
@@ -360,7 +365,8 @@ def _why_stuck(facts: GroupFacts) -> str:
 
 
 def _freshness(listing: Listing | None, problem: str) -> dict[str, Any]:
-    return {"age": listing and round(clock() - listing.read_at, 3), "problem": problem, "now": timestamp()}
+    now = timestamp() - (listing.clock_error if listing else 0.0)
+    return {"age": listing and round(clock() - listing.read_at, 3), "problem": problem, "now": now}
 
 
 def _nothing() -> None:

@@ -27,6 +27,7 @@ from coord._reporting.state_report import (
     ROWS_MAX,
     state_report,
 )
+from coord._reporting.survey_problems import clock_error
 from coord.options import FRAME_MARGIN_BYTES
 
 #: The lists that are shortened if the report does not fit into a frame.
@@ -69,7 +70,7 @@ class Report:
         in_doubt, paxos = machine.transactions.unfinished(), self._registers.paxos
         three_phase = [] if paxos is None else _three_phase_rows(paxos)
         report = {
-            **state_report(replica, replica.counters),
+            **state_report(replica, replica.counters, clock_error(self._status.survey.clocks())),
             "node": core.name,
             "role": self._status.role(),
             "term": core.term,

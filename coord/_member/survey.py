@@ -138,6 +138,11 @@ class Survey:
         oldest = self._replica.now - _RECENT_SECONDS
         return {name: one.report for name, one in self._answers.copy().items() if one.asked_at >= oldest}
 
+    def clocks(self) -> dict[str, int]:
+        """Return the value of `SurveyFacts.clocks`. Any thread may call this."""
+        answers = self._answers.copy()
+        return {name: round(one.clock_offset) for name, one in answers.items() if one.clock_offset is not None}
+
     def facts(self) -> SurveyFacts:
         """Return what this member and its peers know about each other. Any thread may call this."""
         now = self._replica.now
@@ -152,7 +157,7 @@ class Survey:
             fallbacks=sorted(name for name in recent if recent[name].serves_writes and self.has_workers),
             disk_faults=sorted(name for name in recent if recent[name].has_disk_fault),
             unanswered={name: now - at for name, at in self._first_asked_at.copy().items() if name in ignoring},
-            clocks={name: round(one.clock_offset) for name, one in answers.items() if one.clock_offset is not None},
+            clocks=self.clocks(),
             reached={},
             cuts=[],
             restarts={},

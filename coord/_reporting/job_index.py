@@ -22,6 +22,7 @@ from coord._consensus.wire.owner_names import shown
 from coord._platform.gil import yield_gil
 from coord._platform.interrupts import call_locked
 from coord._platform.mutexes import new_lock
+from coord._records.job_attempts import Attempt, attempts_in
 from coord._records.job_record import RUNNING
 from coord._records.job_state import (
     JobHolder,
@@ -144,6 +145,19 @@ def job_summaries(replica: JobMember, now: float, *, complete: bool = False) -> 
             job = with_key_counts(job, results, partial(_is_interrupted, holder, replica.machine.store), now)
         jobs.append(job)
     return list(filter(None, [*(job_state(name, None, holder, now) for name, holder in holders.items()), *jobs]))
+
+
+def latest_attempts(store: ConfigStore, job: JobSummary) -> list[Attempt]:
+    """Return the attempts at the latest run of `job`, newest first."""
+    path = record_path(job.name, job.key)
+    record = store.get(path)
+    try:
+        attempts = [] if record is None else attempts_in(path, decode_value(record.value))[::-1]
+    except UnstorableValue:
+        return []
+    if attempts and attempts[0].state == RUNNING and job.state == INTERRUPTED:
+        attempts[0] = attempts[0]._replace(state=INTERRUPTED)
+    return attempts
 
 
 def job_holders(replica: JobMember) -> dict[str, JobHolder]:

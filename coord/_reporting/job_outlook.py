@@ -46,7 +46,8 @@ def _why_not_retried(job: JobStatus, key: str, now: float) -> str:
     if key != awaited:
         if last is not None and last.triggered_by and not job.schedule.overdue:
             return "the run was manual"
-        if key < awaited or is_single_run(job):
+        # Without the attempt, a manual run looks the same as one whose due time was replaced.
+        if last is not None and (key < awaited or is_single_run(job)):
             return "the schedule has moved to another due time"
     if last is not None and last.grace_end is not None and last.grace_end < max(now, last.retry_at or now):
         return _NO_GRACE

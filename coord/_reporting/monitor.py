@@ -11,6 +11,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from itertools import islice
 
 from coord._client.loop import Loop
 from coord._logs.logs import Log
@@ -20,11 +21,13 @@ from coord._reporting.facts import BackendName, Facts
 from coord._reporting.failure_rows import read_cancelled_runs, read_failures, with_failures
 from coord._reporting.group_facts import GroupFacts
 from coord._reporting.indexed_state import IndexedState
-from coord._reporting.job_index import job_summaries
+from coord._reporting.job_index import job_summaries, latest_attempts
 from coord._reporting.job_status import JobStatus, with_states
+from coord._reporting.known_causes import known_causes, without_symptoms
 from coord._reporting.problem_kinds import GROUP, KINDS, LISTED_MAX, MEMBER_KINDS, NOTICE, Problem, Subject
 from coord._reporting.problems import find_problems
 from coord._reporting.state_report import work_facts
+from coord._reporting.survey_problems import clock_error
 
 _log = Log("coord.health")
 
@@ -103,6 +106,7 @@ class ProblemMonitor:
         self._group_log = ProblemLog(loop.name)
         self._work_log = ProblemLog(loop.name)
         self._of_work: list[Problem] = []
+        self._clock_error = 0.0
         self._work_due = loop.clock()
         self._settled_at = self._work_due + _WORK_SECONDS
         self._problems: list[Problem] = []
@@ -126,14 +130,16 @@ class ProblemMonitor:
             is_own_write_error=True,
             failed_writes=loop.failed_writes.count,
         )
-        # In an outdated copy, or without writes, every schedule seems overdue.
-        if now >= self._work_due and loop.engine.can_send and not facts.why_outdated and not write_error:
+        if members is not None:
+            self._clock_error = clock_error(members["survey"]["clocks"])
+        # A check without the symptoms of a known cause would log the real problems of those kinds as cleared.
+        if now >= self._work_due and loop.engine.can_send and not any(known_causes(facts)):
             self._check_work(now)
         elif now >= self._work_due:
             # Unlike the other problems from the last check, a grant delay expires by itself.
             self._of_work = [problem for problem in self._of_work if problem.kind != "delayed"]
         of_group = find_problems(facts)
-        if (problems := of_group + self._of_work) != self._problems:
+        if (problems := of_group + without_symptoms(self._of_work, facts)) != self._problems:
             self._problems = problems
             self._count()
         # Every process already logs an outage of its database.
@@ -163,18 +169,24 @@ class ProblemMonitor:
 
     def _find_work_problems(self) -> list[Problem]:
         copy = self._copy
-        now = self._loop.wall_clock()
+        now = self._loop.wall_clock() - self._clock_error
         facts = replace(work_facts(copy), group=self._group, backend=self._backend, jobs=_indexed_jobs(copy, now))
         facts = replace(facts, cancelled_runs=read_cancelled_runs(copy.machine.store))
         return find_problems(with_failures(facts, read_failures(copy.machine.store), now))
 
 
 def _indexed_jobs(copy: IndexedState, now: float) -> dict[str, JobStatus]:
-    """Return the result of `list_jobs` from the indexes of the metrics, without attempts and with only some workers."""
+    """Return the result of `list_jobs` from the indexes of the metrics, with only some attempts and workers."""
     index = copy.schedule_index
     summaries, schedules, pauses, sets = index.overview(job_summaries(copy, now), now)
     jobs = {summary.name: JobStatus(summary=summary) for summary in summaries}
-    return with_states(jobs, last_pauses(pauses).values(), schedules, index.serving(), now, sets.values())
+    jobs = with_states(jobs, last_pauses(pauses).values(), schedules, index.serving(), now, sets.values())
+    # Only the latest attempt shows whether a failed run is retried. The log has no room for further jobs.
+    for job in islice((job for job in jobs.values() if job.state == "failing"), LISTED_MAX):
+        failed = next(iter(job.items.values()), job)
+        if failed.summary is not None:
+            failed.attempts = latest_attempts(copy.machine.store, failed.summary)
+    return jobs
 
 
 def _level(problem: Problem) -> int:

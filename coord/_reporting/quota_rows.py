@@ -2,17 +2,26 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from itertools import islice
 from typing import TypedDict
 
-from coord._consensus.machine.quotas import FREEING_VERSION
+from coord._consensus.machine.job_usage import NEWEST
+from coord._consensus.machine.quotas import FREEING_VERSION, KEYS_PER_JOB, job_quota
 from coord._consensus.machine.state_machine import Machine
 
 _NEARLY_FULL = 0.9
 #: With less free space than this, even a worker's registration may not fit.
 _SMALL_WRITE_BYTES = 1024
+_JOB_ROWS_MAX = 20
 
 
-class QuotaRow(TypedDict):
+class _JobFields(TypedDict, total=False):
+    #: Only for the quota of job records: the job whose share the row describes, or "" for the number of job names.
+    job: str
+
+
+class QuotaRow(_JobFields):
     """Other releases read it as JSON, so a new field must be optional."""
 
     #: The name of the limit in `Options`.
@@ -23,12 +32,14 @@ class QuotaRow(TypedDict):
 
 
 def scarce_quotas(machine: Machine) -> list[QuotaRow]:
-    """Return the quotas that are full or nearly full. Jobs normally fill their own quota, so it is omitted."""
+    """Return the quotas that are full or nearly full."""
     store = machine.store
     limits = machine.limits
     keys = len(store)
     size = store.state_bytes
+    of_jobs: list[QuotaRow] = []
     if machine.protocol >= FREEING_VERSION:
+        of_jobs += islice(_scarce_job_quotas(machine), _JOB_ROWS_MAX)
         keys -= store.jobs.keys
         size -= store.jobs.bytes
     usage = (
@@ -41,4 +52,23 @@ def scarce_quotas(machine: Machine) -> list[QuotaRow]:
         QuotaRow(option=option, used=used, limit=limit, is_full=used + needed > limit)
         for option, used, limit, needed in usage
         if used >= _NEARLY_FULL * limit
-    ]
+    ] + of_jobs
+
+
+def _scarce_job_quotas(machine: Machine) -> Iterator[QuotaRow]:
+    """Yield the limits at which calls of jobs are refused. See `quotas._job_refusal`."""
+    used = machine.store.jobs
+    keys_max, bytes_max = job_quota(machine.limits)
+    names, names_max = len(used.by_job), keys_max // KEYS_PER_JOB
+    if names >= _NEARLY_FULL * names_max:
+        yield QuotaRow(option="max_keys", used=names, limit=names_max, is_full=names >= names_max, job="")
+    for job, (keys, size) in used.by_job.items():
+        # A job may use half of the room that the others leave.
+        for option, own, limit in (
+            ("max_keys", keys, (keys_max - used.keys + keys) // 2),
+            ("max_state_bytes", size, (bytes_max - used.bytes + size) // 2),
+        ):
+            # A job with periods normally fills its share, and then deletes its old records to make room.
+            if own >= _NEARLY_FULL * limit and machine.store.row(NEWEST + job) is None:
+                yield QuotaRow(option=option, used=own, limit=limit, is_full=own + own / max(keys, 1) > limit, job=job)
+                break

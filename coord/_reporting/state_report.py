@@ -92,10 +92,11 @@ def _view_of(lock: LockRecord) -> LockView:
     return LockView(lock.name, lock.permits, lock.holders.values(), lock.queue, cached, lock.timeouts)
 
 
-def state_report(copy: IndexedState, counters: Counters) -> dict[str, Any]:
+def state_report(copy: IndexedState, counters: Counters, clock_error: float = 0.0) -> dict[str, Any]:
     """Return the part of the report that does not depend on how the log is stored. See `Report.build`."""
     machine = copy.machine
-    overview = copy.schedule_index.overview(job_summaries(copy, time.time()), time.time())
+    now = time.time() - clock_error
+    overview = copy.schedule_index.overview(job_summaries(copy, now), now)
     # Failing jobs and overdue schedules come first, so that they are never left out in favour of healthy ones.
     jobs = sorted(
         overview.jobs, key=lambda job: (not (job.failures or (job.keys and job.keys.failing)), job.state != RUNNING)
@@ -103,7 +104,7 @@ def state_report(copy: IndexedState, counters: Counters) -> dict[str, Any]:
     schedules = sorted(overview.schedules, key=lambda schedule: -schedule.overdue)
     # The page marks a schedule as paused only if its pause is listed.
     listed = {one.name for one in schedules[:ROWS_MAX]}
-    pauses = sorted(active_pauses(overview.pauses, time.time()).values(), key=lambda pause: pause.name not in listed)
+    pauses = sorted(active_pauses(overview.pauses, now).values(), key=lambda pause: pause.name not in listed)
     return {
         "applied_index": machine.applied_index,
         "turns": counters.iterations,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 from coord._reporting.group_facts import RESTART_SECONDS, RESTARTS_MIN, SurveyFacts
 from coord._reporting.problem_kinds import Problem, Subject
@@ -31,6 +31,17 @@ def survey_problems(member: str, survey: SurveyFacts) -> Iterator[Problem]:
 def silent_members(survey: SurveyFacts) -> list[str]:
     """Return the healthy members that have not answered the survey."""
     return sorted(name for name, seconds in survey["unanswered"].items() if seconds > _ANSWER_SECONDS)
+
+
+def clock_error(offsets: Mapping[str, int]) -> float:
+    """Return the seconds by which a member's clock is ahead, or 0 unless it is known to be wrong.
+
+    `offsets` is `SurveyFacts.clocks`. Without a majority, the earlier time counts, so that no job is
+    called late by mistake.
+    """
+    clocks = sorted([0, *offsets.values()])
+    error = -clocks[(len(clocks) - 1) // 2]
+    return error if abs(error) > _CLOCK_SECONDS_MAX else 0.0
 
 
 def _of_clocks(offsets: dict[str, int]) -> Iterator[Problem]:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from coord._records.names import shown_job
 from coord._reporting.facts import Facts
 from coord._reporting.problem_kinds import CRITICAL, GROUP, PROCESS, WARNING, Problem, Subject
 from coord._reporting.quota_rows import QuotaRow
@@ -25,6 +26,7 @@ _QUOTAS = {
     "max_sessions": ("new processes", "Stop unneeded processes"),
     "max_lock_requests": ("new lock requests and job runs", "Release unneeded locks"),
 }
+_JOB_NAMES = "calls of new jobs", "Remove unneeded jobs with `coord job remove`"
 #: A member of a later release may report further options.
 _OTHER_QUOTA = "some writes", "Reduce the usage"
 
@@ -36,9 +38,10 @@ def store_problems(facts: Facts) -> Iterator[Problem]:
         if facts.backend == "etcd":
             remedy = for_etcd_alarms(facts.write_error)
         yield Problem("writes", group, text, remedy, CRITICAL, PROCESS if facts.is_own_write_error else GROUP)
-    elif facts.quotas:
-        texts, remedies = zip(*map(_describe, facts.quotas), strict=True)
+    elif shared := [quota for quota in facts.quotas or () if not quota.get("job")]:
+        texts, remedies = zip(*map(_describe, shared), strict=True)
         yield Problem("writes", group, " ".join(texts), " ".join(remedies))
+    yield from (_of_job(quota) for quota in facts.quotas or () if quota.get("job"))
 
 
 def failed_writes_problem(facts: Facts) -> Problem:
@@ -49,14 +52,23 @@ def failed_writes_problem(facts: Facts) -> Problem:
     return Problem("writes", Subject("group", facts.group), text, remedy, WARNING, PROCESS)
 
 
-def refuses_writes(facts: Facts) -> bool:
-    """Return whether the store may be keeping healthy workers from doing or registering their work."""
-    return bool(facts.write_error) or any(quota["is_full"] for quota in facts.quotas or ())
-
-
 def _describe(quota: QuotaRow) -> tuple[str, str]:
     option = quota["option"]
-    refused, remedy = _QUOTAS.get(option, _OTHER_QUOTA)
-    state = "full" if quota["is_full"] else "nearly full"
-    text = f"The quota {option} is {state}: {quota['used']} of {quota['limit']}. At the limit, {refused} are refused."
+    name = "for job names" if "job" in quota else option
+    refused, remedy = _JOB_NAMES if "job" in quota else _QUOTAS.get(option, _OTHER_QUOTA)
+    text = f"The quota {name} is {_usage(quota)}. At the limit, {refused} are refused."
     return text, f"{remedy}, or raise {option} on every host."
+
+
+def _of_job(quota: QuotaRow) -> Problem:
+    unit = "records" if quota["option"] == "max_keys" else "bytes"
+    text = f"Its share of the quota for jobs is {_usage(quota)} {unit}. At the limit, calls with new keys are refused."
+    remedy = (
+        f"Raise {quota['option']} on every host. A lower `keep` helps only later, because the existing records keep "
+        "their expiry."
+    )
+    return Problem("writes", Subject("job", quota["job"], shown_job(quota["job"], quoted=False)), text, remedy)
+
+
+def _usage(quota: QuotaRow) -> str:
+    return f"{'full' if quota['is_full'] else 'nearly full'}: {quota['used']} of {quota['limit']}"

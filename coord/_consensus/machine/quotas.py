@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from coord._consensus.machine import commands, fields, replies
 from coord._consensus.machine.commands import Command
 from coord._consensus.machine.job_usage import JobUsage
+from coord._consensus.machine.limits import Limits
 from coord._consensus.machine.records import Write
 from coord._consensus.machine.replies import Reply
 from coord._consensus.machine.sessions import ENDING, SessionRecord, ending_key
@@ -30,7 +31,7 @@ JOB_QUOTA_FACTOR = 2
 #: Jobs get this many keys even if the application's limit is lower, because one job needs several.
 _JOB_KEYS_MIN = 64
 #: The keys reserved per job: one for its current period, two for records, and one to leave room for other jobs.
-_KEYS_PER_JOB = 4
+KEYS_PER_JOB = 4
 
 
 def session_refusal(state: SharedState, owner: str, ttl: int, replaces_one: bool) -> Reply | None:
@@ -102,6 +103,11 @@ def size_refusal(state: SharedState, writes: Sequence[Write]) -> Reply | None:
     return None
 
 
+def job_quota(limits: Limits) -> tuple[int, int]:
+    """Return the number of keys and of bytes that all jobs together may use."""
+    return max(JOB_QUOTA_FACTOR * limits.keys, _JOB_KEYS_MIN), JOB_QUOTA_FACTOR * limits.state_bytes
+
+
 def _job_refusal(state: SharedState, added: JobUsage) -> Reply | None:
     """Return an error reply if the additional usage `added` would exceed the quota for job keys, or else None.
 
@@ -109,7 +115,7 @@ def _job_refusal(state: SharedState, added: JobUsage) -> Reply | None:
     quota, busy jobs converge to equal shares, and there is room left for other jobs and for the end of each run.
     """
     limits, used = state.limits, state.store.jobs
-    keys_max, bytes_max = max(JOB_QUOTA_FACTOR * limits.keys, _JOB_KEYS_MIN), JOB_QUOTA_FACTOR * limits.state_bytes
+    keys_max, bytes_max = job_quota(limits)
     free_keys, free_bytes = keys_max - used.keys - added.keys, bytes_max - used.bytes - added.bytes
     too_many, too_large = added.keys > 0 > free_keys, added.bytes > 0 > free_bytes
     for name, (keys, size) in added.by_job.items():
@@ -117,7 +123,7 @@ def _job_refusal(state: SharedState, added: JobUsage) -> Reply | None:
             continue
         own_keys, own_bytes = used.by_job.get(name, (0, 0))
         # Current periods never expire, so without a limit on names they would take the room of all other records.
-        reserved = 0 if own_keys else (len(used.by_job) + 1) * _KEYS_PER_JOB
+        reserved = 0 if own_keys else (len(used.by_job) + 1) * KEYS_PER_JOB
         too_many |= own_keys + keys > free_keys or reserved > keys_max
         too_large |= own_bytes + size > free_bytes or reserved * size > bytes_max
     if too_large:

@@ -48,9 +48,11 @@ class Listing:
         failures: dict[Work, WorkFailure],
         read_at: float,
         cancelled_runs: Sequence[CancelledRun] = (),
+        clock_error: float = 0.0,
     ) -> None:
         """Create a listing. `read_at` is the time on `clock` at which the read started."""
-        self.jobs, self.read_at, self.now = jobs, read_at, timestamp()
+        self.jobs, self.read_at, self.now = jobs, read_at, timestamp() - clock_error
+        self.clock_error = clock_error
         self.failures = failures
         self.cancelled_runs = cancelled_runs
         names = sorted(jobs, key=lambda name: STATES.index(state_of(jobs[name])))[:_ROWS_MAX]
@@ -82,6 +84,8 @@ class JobCache:
 
     def __init__(self) -> None:
         self.listing: Listing | None = None
+        #: The seconds by which this machine's clock is known to be ahead. The next refresh subtracts them.
+        self.clock_error = 0.0
         self._history = HistoryCache()
         self._lock = new_lock()
         #: Set when the latest refresh has ended.
@@ -108,12 +112,13 @@ class JobCache:
 
     def _refresh(self, caller: Caller, ended: ReentrantEvent) -> None:
         started_at, cpu_time = clock(), time.thread_time()
+        clock_error = self.clock_error
         try:
             store = CoordinatorStore(caller, timeout=_REQUEST_SECONDS)
-            source = ConfigSource(caller.config_as_of(False, _REQUEST_SECONDS), store.holders, store.host)
+            source = ConfigSource(caller.config_as_of(False, _REQUEST_SECONDS), store.holders, store.host, clock_error)
             jobs = self._history.list_jobs(source)
             config = caller.config_as_of(False, _REQUEST_SECONDS)
-            listing = Listing(jobs, read_failures(config), started_at, read_cancelled_runs(config))
+            listing = Listing(jobs, read_failures(config), started_at, read_cancelled_runs(config), clock_error)
             listing.redacted  # noqa: B018 (do this work on this thread, and count the time)
             self.listing, self._failure = listing, ""
         except CoordError as error:

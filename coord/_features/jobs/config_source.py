@@ -26,14 +26,19 @@ class ConfigSource:
     errors: tuple[type[Exception], ...] = ()
 
     def __init__(
-        self, config: ConfigReader, holders: Callable[[], dict[str, JobHolder]], host: str | None = None
+        self,
+        config: ConfigReader,
+        holders: Callable[[], dict[str, JobHolder]],
+        host: str | None = None,
+        clock_error: float = 0.0,
     ) -> None:
         self.config = config
         self.host = host
         self._holders = holders
+        self._clock_error = clock_error
 
     def now(self) -> float:
-        return timestamp()
+        return timestamp() - self._clock_error
 
     def warn(self, text: str) -> None:
         _log.warning(text)

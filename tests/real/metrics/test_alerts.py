@@ -190,6 +190,13 @@ SCENARIOS = {
     ),
     "schedule keeps failing": (schedule(rising(60)) | CASES["CoordJobsFail"], "CoordJobsFail"),
     "schedule without a Raft leader": (schedule(rising(60)) | CASES["CoordNoLeader"], "CoordNoLeader"),
+    "schedule on a single host with a full disk": (
+        schedule(rising(60))
+        | CASES["CoordDiskFull"]
+        | all_of("coord_raft_quorum_size", steady(1))
+        | {of("coord_raft_failure_tolerance", "a"): steady(-1)},
+        "CoordDiskFull",
+    ),
     "schedule ran, and a client's copy is stale": (schedule(rising(60), 50, ["client"]), None),
     "schedule's run was interrupted, which a client cannot see": (
         schedule(rising(60), nodes=MEMBERS),

@@ -30,6 +30,10 @@ PLANNING_SECONDS = 45.0
 #: An election may have no candidate for this many seconds, as during a restart.
 VACANT_SECONDS = 10.0
 
+#: The start and the end of the error that any release records for work that overruns its `stop_timeout`.
+_STUCK = "The work did not stop within"
+_ABORTED = "so the process aborted"
+
 _START_WORKERS = "Check that its workers are running, and check their logs."
 _SUBJECT_KINDS: dict[str, SubjectKind] = {"schedule": "job", "election": "election", "shard": "shards"}
 
@@ -137,7 +141,10 @@ def _is_being_planned(shards: ShardSetRow, elections: Rows[LockRow] | None) -> b
 
 def _of_failure(failure: FailureRow) -> Problem:
     remedy = "That worker's log has the traceback."
-    if failure["kind"] == "shard":
+    if failure["error"].startswith(_STUCK) and not failure["error"].endswith(_ABORTED):
+        what = f"Its work for item {failure['item']} is stuck" if failure["item"] else "Its work is stuck"
+        remedy = f"If it still runs, restart the process of {failure['by']}. That worker's log shows where it hangs."
+    elif failure["kind"] == "shard":
         what = "Its function failed, most recently" + (f" for item {failure['item']}" if failure["item"] else "")
     elif failure.get("raised"):
         what = f"Its leader failed {failure['failures']} times, most recently"

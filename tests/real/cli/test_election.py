@@ -251,6 +251,7 @@ def test_a_stuck_task_is_listed_with_its_own_stack(group, style, caplog):
         await_candidates(group, 2)
         until(lambda: "web has not stopped yet" in failure(group, 5, "--timeout", "0.5"))
         until(lambda: "did not stop within 0.1 s after a transfer" in str(parsed("status", *group.flags)["problems"]))
+        until(lambda: "restart the process of web" in str(parsed("status", *group.flags)["problems"]))
         until(lambda: "in drain_connections" in caplog.text)
 
     asyncio.run(main())

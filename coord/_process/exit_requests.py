@@ -12,11 +12,16 @@ _GROUP_MODULES = "builtins", "exceptiongroup"
 
 def is_clean_exit(error: BaseException) -> bool:
     """Return whether `error` is a request to exit with status 0, or an exception group of only such requests."""
-    if _is_instance(error, _GROUP_MODULES, "BaseExceptionGroup"):
-        return all(map(is_clean_exit, getattr(error, "exceptions", ())))
+    if members := members_of(error):
+        return all(map(is_clean_exit, members))
     if isinstance(error, SystemExit):
         return _is_success(error.code)
     return _is_instance(error, _EXIT_MODULES, "Exit") and _is_success(getattr(error, "exit_code", 1))
+
+
+def members_of(error: BaseException) -> tuple[BaseException, ...]:
+    """Return the exceptions in an exception group, or an empty tuple for any other exception."""
+    return getattr(error, "exceptions", ()) if _is_instance(error, _GROUP_MODULES, "BaseExceptionGroup") else ()
 
 
 def _is_instance(error: BaseException, modules: tuple[str, ...], name: str) -> bool:

@@ -160,6 +160,12 @@ def master() -> Role | None:
     return Role("master", "it is uWSGI's master") if uwsgi.is_master() else None
 
 
+def is_uvicorn_worker() -> bool:
+    """Return whether a supervisor of uvicorn has started this process, as it does with `--workers`."""
+    process = imported("multiprocessing.process")
+    return process is not None and _target_module(process.current_process()).startswith("uvicorn.")
+
+
 def _task_child() -> Role | None:
     for name in ("multiprocessing.process", "billiard.process"):
         if (process := imported(name)) is not None and _target_module(process.current_process()) in _POOLS:

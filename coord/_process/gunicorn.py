@@ -9,11 +9,12 @@ import os
 import signal
 import sys
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from typing import Any, NamedTuple
 
 from coord._platform import forks
+from coord._process import boot_errors
 from coord._process.instances import instances
 
 _PRELOADING = "gunicorn's master has no workers yet"
@@ -65,6 +66,31 @@ def is_worker() -> bool:
 def has_loaded() -> bool | None:
     """Return whether this worker has loaded the application, or None if that is unknown."""
     return getattr(_worker(), "booted", None)
+
+
+class _ExitHook:
+    """Extends the `worker_exit` hook, which gunicorn calls while the worker's SystemExit is propagating."""
+
+    def __init__(self, own: Callable[[Any, Any], object]) -> None:
+        self._own = own
+
+    def __call__(self, arbiter: Any, worker: Any) -> None:
+        request = sys.exc_info()[1]
+        try:
+            self._own(arbiter, worker)
+        finally:
+            if isinstance(request, SystemExit) and request.code == getattr(arbiter, "WORKER_BOOT_ERROR", 3):
+                error = request.__context__
+                if error is not None and boot_errors.is_temporary(error) and is_worker():
+                    boot_errors.end_worker(error, lambda: worker.alive)
+
+
+def guard_boot() -> None:
+    """If this worker is loading the application, keep a temporary error from stopping the server. Idempotent."""
+    if (worker := _worker("alive", "cfg")) is not None and has_loaded() is False:
+        with suppress(AttributeError, TypeError):
+            if not isinstance(own := worker.cfg.worker_exit, _ExitHook):
+                worker.cfg.set("worker_exit", _ExitHook(own))
 
 
 def _recycled_worker() -> Any:

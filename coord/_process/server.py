@@ -19,6 +19,8 @@ scoped_start = uwsgi.scoped_start
 starting_threads = uwsgi.starting_threads
 # Only uWSGI's signal handlers can end a worker in the middle of its exit.
 begin_exit = uwsgi.begin_exit
+# Only uWSGI offers a hook in place of Python's exit.
+at_skipped_exit = uwsgi.at_skipped_exit
 
 
 def is_recognized() -> bool:
@@ -34,6 +36,12 @@ def is_worker() -> bool:
 def handles_requests() -> bool:
     """Return whether this is a worker, or will become one without a fork."""
     return uwsgi.handles_requests() or gunicorn.is_worker()
+
+
+def guard_boot() -> None:
+    """If this worker is loading the application, make an uncaught temporary error of coord's end only this worker."""
+    gunicorn.guard_boot()
+    uwsgi.guard_boot()
 
 
 def handles_sigterm() -> bool:

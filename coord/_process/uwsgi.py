@@ -9,21 +9,26 @@ import os
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from types import TracebackType
 from typing import Any
 
 from coord._logs.logs import Log
 from coord._logs.warn_once import WarnOnce
 from coord._platform.clock import clock
 from coord._platform.green_threads import is_gevent_patched
+from coord._platform.modules import imported
 from coord._platform.posix import signal
 from coord._platform.signals import die_of
-from coord._process import stop_limits
+from coord._process import boot_errors, stop_limits
 from coord.errors import ConfigurationError
 
 _log = Log("coord.host")
 _stop_warning = WarnOnce()
 #: One item for each `scoped_start` block in progress.
 _scoped: list[None] = []
+#: The argument of `at_skipped_exit`, once it has been called.
+_exit_step: Callable[[], None] | None = None
+_is_in_exit_hook = False
 
 
 def _api() -> Any:
@@ -188,6 +193,76 @@ def begin_exit() -> None:
         signal.signal(signal.SIGHUP, on_signal)
         signal.signal(signal.SIGTERM, on_signal)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])  # the exit may run inside uWSGI's handler
+
+
+class _ExceptHook:
+    """Extends `sys.excepthook`, through which uWSGI prints the error of an application that has failed to load."""
+
+    def __init__(self, own: Callable[..., object]) -> None:
+        self._own = own
+
+    def __call__(self, kind: type[BaseException], error: BaseException, trace: TracebackType | None) -> None:
+        self._own(kind, error, trace)
+        if boot_errors.is_temporary(error) and _is_loading_worker():
+            boot_errors.end_worker(error)
+
+
+def _is_loading_worker() -> bool:
+    return _is_supervised_worker() and has_loaded() is False
+
+
+def guard_boot() -> None:
+    """If this worker is loading the application, keep a temporary error from stopping the server. Idempotent."""
+    if _is_loading_worker() and not isinstance(sys.excepthook, _ExceptHook):
+        sys.excepthook = _ExceptHook(sys.excepthook)
+
+
+def _skips_python_exit() -> bool:
+    """Return whether uWSGI ends this process without Python's exit, so that it only calls `uwsgi.atexit`."""
+    if (api := _api()) is None:
+        return False
+    options = getattr(api, "opt", {})
+    if options.keys() & {"gevent", "async"} and getattr(api, "cores", 0) > 1:
+        return True
+    # A flag is True on the command line, bytes in a file, and a list if it is repeated.
+    flag = options.get("skip-atexit-teardown", False)
+    flag = flag[-1] if isinstance(flag, list) else flag
+    return flag.lower() not in (b"false", b"off", b"no", b"0") if isinstance(flag, bytes) else bool(flag)
+
+
+class _ExitHook:
+    """Extends the application's `uwsgi.atexit`. Its function runs first, as it does before Python's exit."""
+
+    def __init__(self, own: Callable[[], object] | None) -> None:
+        self._own = own
+
+    def __call__(self) -> None:
+        global _is_in_exit_hook
+        # With gevent, the greenlet of the last request calls the hook too, before or during the main greenlet's call.
+        is_request = (greenlet := imported("greenlet")) is not None and greenlet.getcurrent().parent is not None
+        # The application's function may call the hook that it has replaced.
+        is_last_call = not (is_request or _is_in_exit_hook)
+        _is_in_exit_hook |= is_last_call
+        try:
+            if self._own is not None:
+                self._own()
+        finally:
+            if is_last_call and _exit_step is not None:
+                _exit_step()
+
+
+def at_skipped_exit(step: Callable[[], None]) -> None:
+    """If uWSGI's options make it skip Python's exit, call `step` when this process ends."""
+    global _exit_step
+    if _skips_python_exit():
+        _exit_step = step
+        restore_exit_hook()
+
+
+def restore_exit_hook() -> None:
+    """Install the hook of `at_skipped_exit`, unless it is in place. The application may set its function any time."""
+    if _exit_step is not None and not isinstance(own := getattr(_api(), "atexit", None), _ExitHook):
+        _api().atexit = _ExitHook(own)
 
 
 def defers_start() -> bool:

@@ -32,6 +32,7 @@ _REASONS = {
     "--config": "adds hooks to gunicorn, such as one that calls `gc.freeze`",
     "--ini": "coord must find uWSGI's stop hook in a file too",
     "--emperor": "coord must not warn about the options of a vassal",
+    "--gevent-early-monkey-patch": "coord must finish its work when its threads are greenlets",
     "--debug": "turns on Flask's reloader",
     "--reload": "turns on uvicorn's reloader",
     "--exclude-patterns": "under Wine, Flask's reloader needs minutes to poll every module",

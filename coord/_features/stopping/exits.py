@@ -122,13 +122,19 @@ def _warn_if_exit_aborts() -> None:
 
 
 def _hook_into_child_exit() -> None:
-    """Install exit hooks in a child of `multiprocessing` or Celery, which ends with `os._exit` and skips `atexit`."""
+    """Install exit hooks in a child of `multiprocessing`, Celery or uWSGI, which may end without calling `atexit`."""
+    server.at_skipped_exit(_stop_without_python_exit)
     # `is_multiprocessing_child` would miss an orphan, and the child of a fork server.
     if (process := imported("multiprocessing.process")) and process.parent_process():
         exit_threads.at_multiprocessing_exit(_on_main_ended, _BEFORE_FINALIZERS)
         exit_threads.at_multiprocessing_exit(_stop_after_threads, _AFTER_CHILDREN)
     if signals := imported("celery.signals"):
         signals.worker_process_shutdown.connect(_stop_all, weak=False)
+
+
+def _stop_without_python_exit() -> None:
+    server.begin_exit()
+    _stop_all()
 
 
 def _stop_after_threads() -> None:

@@ -38,7 +38,7 @@ from coord._platform.clock import clock
 from coord._platform.interrupts import call_locked
 from coord._platform.mutexes import new_rlock
 from coord._platform.threads import Bell, is_awaited, wait_in_slices
-from coord._process import delayed, startups, uwsgi
+from coord._process import delayed, server, startups, uwsgi
 from coord._process.coordinators.serving import Serving
 from coord._process.coordinators.start_threads import StartThreads
 from coord._process.stop_limits import CLOSE_SECONDS, GRACE_SECONDS
@@ -326,6 +326,7 @@ class Lifecycle:
 
     def _begin(self, origin: State, timeout: float) -> None:
         """Start a lifetime, unless the coordinator has left the state `origin` meanwhile."""
+        server.guard_boot()
         startup = self._startup = startups.Startup(self.name)
         with startup.running():
             try:
@@ -353,6 +354,7 @@ class Lifecycle:
         self._move(_ON_STARTED)
         if uwsgi.is_host() and loop is not None:
             loop.periodic_tasks.append(self._check_uwsgi_options)  # work may be declared or served after the start
+            loop.periodic_tasks.append(uwsgi.restore_exit_hook)
 
     def _check_uwsgi_options(self) -> None:
         if self._caller.declares_work and self._caller.serving.active:

@@ -12,7 +12,7 @@ from coord._client.outage import Outage
 from coord._logs.logs import Log
 from coord._platform.clock import clock
 from coord._platform.threads import Bell, start_thread, wait_for
-from coord._process import uwsgi
+from coord._process import server, uwsgi
 from coord.errors import (
     ConfigurationError,
     CoordError,
@@ -146,6 +146,7 @@ class StartThreads:
     def _shared_attempt(self, deadline: float, start_timeout: float) -> _Attempt:
         """Return the attempt in progress, or a new one, for a call that waits until `deadline`."""
         uwsgi.check_threads()
+        server.guard_boot()  # the call may time out before the attempt's thread has run
         name = f"coord-start-{self._lifecycle.name}"
         new = _Attempt()
         new.thread = threading.Thread(target=self._run, args=(new,), name=name, daemon=True)

@@ -18,6 +18,7 @@ from coord._process import uwsgi
 from real.contrib.serving.setups import during_a_run, events, prepare, roles
 from support.server import Server
 from support.server_options import UWSGI, checked, printed
+from support.slow import slow
 from support.waiting import MAX_WAIT, until
 
 pytestmark = pytest.mark.newest
@@ -78,9 +79,9 @@ WARNING = "uWSGI has no option for a graceful stop"
 
 
 @contextmanager
-def serving(directory: Path, options: str) -> Iterator[Server]:
+def serving(directory: Path, options: str, module: str = "real.contrib.serving.web") -> Iterator[Server]:
     """Run an application that has a job, a leader hook and a shard function."""
-    command = f"real.contrib.run_uwsgi --http-socket {{socket}} --module real.contrib.serving.web:wsgi {options}"
+    command = f"real.contrib.run_uwsgi --http-socket {{socket}} --module {module}:wsgi {options}"
     variables = prepare("uwsgi", "from_env", directory, None, None)
     with Server(directory, *shlex.split(command), variables=variables, cwd=directory) as server:
         until(lambda: events(server, "ended"), "the job has run")
@@ -138,6 +139,55 @@ def test_the_master_kills_a_worker_that_is_stuck_in_a_request(directory: Path) -
         until(lambda: events(server, "request"), "the worker handles the request")
         assert server.stop() == 0
         assert "NO MERCY" in server.log()
+
+
+#: Sets its own `uwsgi.atexit` after coord's start. That function calls the previous one, and then uses the coordinator.
+OWN_EXIT = """
+import atexit, uwsgi
+from real.contrib.serving.application import here, note
+from real.contrib.serving.web import wsgi
+
+def close():
+    previous()
+    here.config["closed"] = True
+    note("closed")
+
+here.config["loaded"] = True
+previous, uwsgi.atexit = getattr(uwsgi, "atexit", bool), close
+atexit.register(lambda: note("handler", here.config["loaded"]))
+"""
+GEVENT = "--gevent 20 --gevent-early-monkey-patch"
+
+
+@pytest.mark.parametrize(
+    ("options", "is_busy"), [("--skip-atexit-teardown", False), (GEVENT, True), *slow((GEVENT, False), ("", False))]
+)
+def test_work_finishes_if_uwsgi_skips_the_exit_of_python(directory: Path, options: str, is_busy: bool) -> None:
+    def terminate(worker: int) -> None:
+        if is_busy:
+            (directory / "busy").touch()
+            response = pool.submit(server.get)
+            until(lambda: events(server, "request"), "the worker handles the request")
+        server.process.terminate()
+        if is_busy:
+            until(lambda: "Gracefully killing worker" in server.log(), "the worker has the master's signal")
+            (directory / "busy").unlink()
+            assert response.result() == 0
+        until(lambda: not roles(server) or server.process.poll() is not None, "the worker starts to shut down")
+        assert not roles(server), server.log()
+
+    if "gevent" in options:
+        pytest.importorskip("gevent")
+    (directory / "shop.py").write_text(OWN_EXIT)
+    recommended = printed("integrations", "uwsgi")
+    with ThreadPoolExecutor() as pool, serving(directory, f"{recommended} {options}", "shop") as server:
+        await_periodic_tasks(server)
+        during_a_run(server, terminate)
+        assert server.process.wait(MAX_WAIT) == 0
+        assert events(server, "ended") == events(server, "began")
+        assert events(server, "closed")
+        assert bool(events(server, "handler")) == (not options)
+        assert "Traceback" not in server.log()
 
 
 @pytest.mark.parametrize("has_greenlets", [False, True])

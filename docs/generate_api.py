@@ -50,7 +50,7 @@ SECTIONS = [
     (
         "Locks",
         "Guide: [locks](../guides/locks.md).",
-        "Coordinator.lock Coordinator.locked Coordinator.check_sequencer "
+        "Coordinator.lock Coordinator.locks Coordinator.locked Coordinator.check_sequencer "
         "Lock Hold FenceGuard LockInfo Holder WaiterInfo",
     ),
     (

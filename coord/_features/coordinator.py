@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from datetime import timedelta, tzinfo
 from functools import partial
 from types import TracebackType
@@ -28,7 +28,9 @@ from coord._features.jobs.sets.definition import ItemSchedule, SetDefinition
 from coord._features.jobs.sets.handle import ScheduleSet
 from coord._features.locks import closing
 from coord._features.locks import lock as locks
+from coord._features.locks.hold import Hold
 from coord._features.locks.lock import Lock
+from coord._features.locks.several import Locks, Request
 from coord._features.recipes.barrier import Barrier, DoubleBarrier
 from coord._features.recipes.counter import Counter
 from coord._features.recipes.party import Party
@@ -413,6 +415,27 @@ class Coordinator:
             reentrant=reentrant,
         )
         return locks.for_application(lock)
+
+    def locks(
+        self, *names: str, timeout: float | timedelta | None = -1, metric_label: str | None = None
+    ) -> AbstractContextManager[dict[str, Hold]]:
+        """Return a context manager whose `with` block holds all of the exclusive locks `names`.
+
+        The statement acquires the distinct names one by one, in the order of `sorted()`, and yields a dict from each
+        name to its `Hold`. If it fails, it releases the locks that it has acquired. Without names, the block runs
+        without a lock. The result can be reused, and shared by threads.
+
+        timeout: how many seconds the statement waits for all locks together before it raises LockTimeout. -1 waits
+            forever, 0 tries each lock once, and None uses `default_timeout`.
+        metric_label: as for `lock`. It applies to every lock.
+
+        Each lock behaves as in a `with` block of `lock`, including in a Django transaction. If any hold is lost, the
+        statement releases the others at the end of the block, and raises LockLost. If a hold is lost before the block
+        starts, the statement acquires all locks again.
+
+        Raises TypeError if a name is not a str, such as a list, and ConfigurationError for an invalid name or label.
+        """
+        return Locks(Request(self._caller, names, timeout, metric_label))
 
     @overload
     def locked(

@@ -51,10 +51,11 @@ def with_backstop(leave: Callable[[Any, Any, FrameType, BaseException | None], A
     return decorate
 
 
-def attach(manager: object, caller: FrameType, block: Block) -> None:
-    """Tie `block` to the statement that is entering `manager` in the frame `caller`, if there is such a statement."""
+def attach(manager: object, caller: FrameType, block: Block) -> bool:
+    """Tie `block` to the statement that is entering `manager` in the frame `caller`. Return False if there is none."""
     if (statement := _entering.pop((id(manager), id(caller)), None)) is not None:
         statement.block = block
+    return statement is not None
 
 
 class _Statement:

@@ -540,6 +540,27 @@ assert is_free() and len(warned) == 1
     project.script(LOCKING + KEPT + source)
 
 
+def test_several_locks_are_kept_only_if_their_block_has_run(project):
+    source = """
+with transaction.atomic():
+    for _ in range(2):
+        with here.locks("a", "b"):
+            pass
+        assert not is_free("a") and not is_free("b")
+assert is_free("a") and is_free("b")
+
+busy = pool.submit(here.lock("c").acquire).result()
+with transaction.atomic():
+    block()
+    with pytest.raises(coord.LockTimeout), here.locks("a", "b", "c", timeout=0):
+        pass
+    until(lambda: is_free("b"))
+    assert not is_free("a")
+assert is_free("a") and not warned, warned
+"""
+    project.script(LOCKING + KEPT + source)
+
+
 def test_only_the_end_of_the_transaction_releases_a_lock_and_no_callback_delays_that(project):
     source = """
 with pytest.raises(ZeroDivisionError), transaction.atomic():

@@ -1,0 +1,259 @@
+"""`coordinator.locks(...)`: several exclusive locks for one block.
+
+Each lock is an ordinary lock with a block of its own, so stops, transactions and the checks for deadlocks treat it like
+any other. This module adds the order, the common timeout, and the release of a partial acquisition.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from datetime import timedelta
+from functools import partial
+from types import FrameType, TracebackType
+from typing import Generic, TypeVar
+
+from coord._client.lock_request import OVER
+from coord._consensus.machine.commands import LOCK_NAME_BYTES_MAX
+from coord._features.calls.caller import Caller
+from coord._features.calls.steps import Steps, run
+from coord._features.locks import blocks
+from coord._features.locks.hold import Hold, check_granted, claim_entry, leave
+from coord._features.locks.hold_state import request_of, state_of
+from coord._features.locks.lock import Lock, abandon, for_application, timed_out
+from coord._features.running import lost_terms
+from coord._features.usage.arguments import FOREVER, check_name, timeout_seconds
+from coord._platform.clock import clock
+from coord._platform.scopes import Scope, calling_frame
+from coord._platform.statements import attach, with_backstop
+from coord.errors import AlreadyHeld, CoordError
+
+B = TypeVar("B")
+
+#: How long a failed acquisition waits for the group to confirm its releases, in seconds. It exceeds the timeout by this
+#: much in an outage.
+ROLLBACK_SECONDS = 0.5
+
+
+class Request:
+    """The checked arguments of `Coordinator.locks`."""
+
+    def __init__(
+        self, caller: Caller, names: Sequence[str], timeout: float | timedelta | None, metric_label: str | None
+    ) -> None:
+        for name in names:
+            if isinstance(name, Iterable) and not isinstance(name, str | bytes):
+                raise TypeError(
+                    f"locks() takes each name as an argument, but got a {type(name).__name__}. Unpack it, as in "
+                    "`here.locks(*names)`."
+                )
+        self.caller = caller
+        self.names = sorted({check_name(name, "lock", LOCK_NAME_BYTES_MAX) for name in names})
+        self.timeout = timeout
+        self._metric_label = metric_label
+        timeout_seconds(timeout, 0.0)
+        for name in self.names:
+            self.new_lock(name)  # checks the name's prefix and the label
+
+    def new_lock(self, name: str) -> Lock:
+        return for_application(Lock(self.caller, name, metric_label=self._metric_label))
+
+
+class Progress:
+    """The locks that one block has requested. Threads and tasks share it."""
+
+    def __init__(self, request: Request) -> None:
+        self._request = request
+        self._locks: list[Lock] = []
+        #: The results of the acquisitions, by name.
+        self.holds: dict[str, Hold] = {}
+
+    def acquisitions(self) -> Iterator[tuple[Lock, float]]:
+        """Yield each lock with its timeout. The caller must acquire it, and pass the result to `record`."""
+        request = self._request
+        seconds, now = timeout_seconds(request.timeout, request.caller.default_timeout), _clock_of(request.caller)
+        deadline = now() + seconds
+        is_first = True
+        while True:
+            for name in request.names:
+                lock = request.new_lock(name)
+                left = seconds if is_first else max(0.0, deadline - now())
+                if seconds and not left:
+                    raise timed_out(lock)  # a timeout of 0 would try once more, and wait for `default_timeout`
+                is_first = False
+                self._locks.append(lock)
+                yield lock, -1 if seconds == FOREVER else left
+            lost = [lock for lock in self._locks if not _can_start_block(self.holds[lock.name])]
+            if not lost:
+                return
+            if now() >= deadline:
+                raise timed_out(lost[0])
+            # A lock was lost during the wait for a later one. Requesting only that lock would break the order.
+            self.abandon()
+            self._locks, self.holds = [], {}
+
+    def record(self, lock: Lock, hold: Hold | None) -> None:
+        if hold is None:
+            raise timed_out(lock)
+        self.holds[lock.name] = hold
+
+    def abandon(self) -> None:
+        """Release the locks in the background, except those that a transaction had already kept. Idempotent."""
+        for lock in self._locks:
+            abandon(lock)
+
+    def rollback_steps(self) -> Steps:
+        """Like `abandon`, but wait briefly, so that the locks are free when the caller gets its error."""
+        self.abandon()
+        if released := [hold for hold in self.holds.values() if state_of(hold).has_ended]:
+            loop = state_of(released[0]).loop
+
+            def are_free() -> bool | None:
+                return all(request_of(hold).state == OVER for hold in released) or None
+
+            yield partial(lost_terms.when, loop, are_free, loop.clock() + ROLLBACK_SECONDS)
+
+
+class Releases:
+    """Collects the outcomes of the releases at the end of a block."""
+
+    def __init__(self, caller: Caller, error: BaseException | None) -> None:
+        """Start the time for the releases. `error` is the block's exception."""
+        self._now = _clock_of(caller)
+        self._deadline = self._now() + caller.default_timeout
+        self._error = error
+        #: The first error of a release, which the statement raises after all releases.
+        self.failure: CoordError | None = None
+
+    def can_skip_wait(self, was_covered: bool) -> bool:
+        """Return whether to release a lock in the background. In an outage, each wait would take another timeout."""
+        is_decided = was_covered or self._error is not None or self.failure is not None
+        return is_decided and self._now() >= self._deadline
+
+
+class DirectBlock(Generic[B]):
+    """A handle's open block that is not a statement, as in an `ExitStack`. Its `__exit__` does not identify it.
+
+    The locks are exclusive, so a second block can start only if the first has lost or released all of them.
+    """
+
+    def __init__(self) -> None:
+        #: By process id, because a forked child does not continue the blocks of its parent's threads.
+        self._blocks: dict[int, B] = {}
+
+    def add(self, block: B) -> None:
+        if self._blocks.setdefault(os.getpid(), block) is not block:
+            raise AlreadyHeld(
+                "An earlier block on this result of locks() has lost or released its locks, but has not ended, and "
+                "their exits could be confused. No lock was kept. Call locks() once for each block."
+            )
+
+    def get(self) -> B | None:
+        return self._blocks.get(os.getpid())
+
+    def discard(self, block: B) -> None:
+        if self.get() is block:
+            self._blocks.pop(os.getpid(), None)
+
+
+class Locks:
+    """The context manager that `Coordinator.locks` returns. Like a `Lock`, it can be reused, and shared by threads."""
+
+    def __init__(self, request: Request) -> None:
+        """Create the context manager. Applications should call `Coordinator.locks` instead."""
+        self._request = request
+        self._direct: DirectBlock[_Block] = DirectBlock()
+
+    def __enter__(self) -> dict[str, Hold]:
+        caller = calling_frame()
+        block = _Block(self._request, self._direct)
+        is_statement = attach(self, caller, block)
+        try:
+            holds = block.enter(Scope(caller))
+            if holds and not is_statement:
+                self._direct.add(block)
+            return holds
+        except BaseException:
+            block.abandon()
+            raise
+
+    def _exit(self, block: _Block | None, caller: FrameType | None, error: BaseException | None) -> None:
+        try:
+            block = block or self._direct.get()
+            if block is not None:
+                block.leave(error)
+        except BaseException:
+            if block is not None:
+                block.abandon()
+            raise
+
+    @with_backstop(_exit)
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self._exit(None, None, error)
+
+    def __repr__(self) -> str:
+        return f"<coord locks {self._request.names!r}>"
+
+
+class _Block:
+    """One `with` block of a `Locks`."""
+
+    def __init__(self, request: Request, direct: DirectBlock[_Block]) -> None:
+        self._caller = request.caller
+        self._direct = direct
+        self._progress = Progress(request)
+        self._parts: list[blocks.LockBlock] = []
+
+    def enter(self, scope: Scope) -> dict[str, Hold]:
+        progress = self._progress
+        try:
+            for lock, timeout in progress.acquisitions():
+                progress.record(lock, lock.acquire(timeout=timeout))
+        except CoordError:
+            with suppress(CoordError):
+                run(progress.rollback_steps())
+            raise
+        for name, hold in progress.holds.items():
+            part = blocks.LockBlock(self, (self._caller, name), scope, hold, claim_entry(hold))
+            self._parts.append(part)
+            blocks.add(part)
+            check_granted(hold, part.entry)
+        return dict(progress.holds)
+
+    def leave(self, error: BaseException | None) -> None:
+        # A lease can run out during a release, so the first release waits until all locks have been checked.
+        ending = [(part, state_of(part.hold).end_block()) for part in reversed(self._parts)]
+        self._direct.discard(self)
+        releases = Releases(self._caller, error)
+        for part, was_covered in ending:
+            blocks.remove(part)
+            try:
+                if not releases.can_skip_wait(was_covered):
+                    leave(part.hold, error, was_covered, part.entry)
+                elif part.entry is None or not part.entry.leave(was_covered):
+                    part.abandon()
+            except CoordError as failure:
+                releases.failure = releases.failure or failure
+        if releases.failure is not None:
+            raise releases.failure
+
+    def abandon(self) -> None:
+        self._direct.discard(self)
+        for part in self._parts:
+            blocks.remove(part)
+        self._progress.abandon()
+
+
+def _can_start_block(hold: Hold) -> bool:
+    state = state_of(hold)
+    # Another attempt would only get a kept hold again.
+    is_kept = state.uses is not None and bool(state.uses.keepers)
+    return state.is_held() and (is_kept or not state.must_stop)
+
+
+def _clock_of(caller: Caller) -> Callable[[], float]:
+    """Return the coordinator's clock, which the test kit replaces. Never starts the coordinator."""
+    return clock if caller.loop is None else caller.loop.clock

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager
 from datetime import timedelta, tzinfo
 from functools import partial
 from types import TracebackType
@@ -19,6 +20,8 @@ from coord._features.calls.status import Member, Status
 from coord._features.jobs.project_zone import DEFAULT_ZONE
 from coord._features.jobs.sets.definition import SetDefinition
 from coord._features.locks import closing
+from coord._features.locks.hold import Hold
+from coord._features.locks.several import Request
 from coord._features.signatures import AsyncDecorator, AsyncLeaderDecorator
 from coord._features.transactions import three_phase
 from coord._features.usage import guesses
@@ -40,6 +43,7 @@ from coord.aio.retry import run_transaction
 from coord.aio.schedule import schedule
 from coord.aio.schedule_set import AsyncItem, ScheduleSet
 from coord.aio.session import Session
+from coord.aio.several_locks import Locks
 from coord.aio.shards import Shards
 from coord.aio.transactions import DistributedTransaction, ThreePhaseTransaction, Transactions, wait_for_recovery
 from coord.options import Options
@@ -338,6 +342,15 @@ class Coordinator:
             reentrant=reentrant,
         )
         return Lock(self, lock)
+
+    def locks(
+        self, *names: str, timeout: float | timedelta | None = -1, metric_label: str | None = None
+    ) -> AbstractAsyncContextManager[dict[str, Hold]]:
+        """Return a context manager whose `async with` block holds all of the exclusive locks `names`.
+
+        When the `stopping` event of any hold is set, the block is cancelled once, and raises LockLost.
+        """
+        return Locks(self._bridge, Request(self._bridge.caller, names, timeout, metric_label))
 
     @overload
     def locked(

@@ -100,6 +100,7 @@ CALLS = [
     Call("Lock.acquire (not blocking)", lambda s: s.acquire(blocking=False), is_true=True),
     Call("Lock.__enter__ Lock.__exit__", lambda s, **t: s.enter(s.here.lock(s.name, **t))),
     Call("Lock.__enter__ (a semaphore)", lambda s, **t: s.enter(s.here.lock(s.name, permits=2, **t))),
+    Call("Coordinator.locks", lambda s, **t: s.enter(s.here.locks(s.name, f"{s.name}/second", **t))),
     Call("Lock.release", lambda s: s.lock.release(), after=Scene.acquire),
     Call("Lock.locked", lambda s: s.lock.locked()),
     Call("Lock.describe", lambda s: s.lock.describe()),

@@ -130,6 +130,7 @@ CALLS = {
     "Coordinator.start": start_another,
     "Coordinator.stop": stop_another,
     "Coordinator.lock": lambda here, **duration: entered(here.lock("lock", **duration)),
+    "Coordinator.locks": lambda here, **duration: entered(here.locks("first", "second", **duration)),
     "Coordinator.locked": lambda here, **duration: here.locked("lock", **duration)(lambda: None)(),
     "Coordinator.once": lambda here, **duration: here.once("once", key="k", on_busy="wait", **duration)(lambda: 1)(),
     "Coordinator.election": lambda here, **duration: entered(here.election("election", **duration).lead()),

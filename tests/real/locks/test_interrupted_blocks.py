@@ -192,6 +192,24 @@ def test_async_decorator(here, options, run):
     check_every_line(here, "account", partial(run, coord.aio.Coordinator(here).locked("account", **options)(work)))
 
 
+@pytest.mark.slow
+def test_several_locks(here):
+    def block():
+        with here.locks("account", "other", timeout=MAX_WAIT):  # times out if an earlier call has left a lock held
+            pass
+
+    check_every_line(here, "account", block, depth=2)
+
+
+@pytest.mark.slow
+def test_several_async_locks(here, run):
+    async def block():
+        async with coord.aio.Coordinator(here).locks("account", "other", timeout=MAX_WAIT):
+            pass
+
+    check_every_line(here, "account", partial(run, block), depth=2)
+
+
 def test_lead(here):
     election = here.election("boss")
 

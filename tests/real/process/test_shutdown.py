@@ -130,6 +130,29 @@ procedure.clock = lambda: 0.0
     assert at_exit == in_stop
 
 
+def test_a_second_sigterm_kills_a_process_whose_work_ignores_the_first():
+    code = """
+import os, signal, threading, time
+import coord
+node = coord.Node(registry=None, stop_on_sigterm=True)
+elected = threading.Event()
+@node.on_leader
+def work(leadership):
+    elected.set()
+    leadership.stopping.wait()
+    print("the exit is waiting", flush=True)
+    os.kill(os.getpid(), signal.SIGTERM)
+    time.sleep(60)
+node.start()
+elected.wait()
+os.kill(os.getpid(), signal.SIGTERM)
+time.sleep(60)
+"""
+    done = run_forked("-c", code)
+    # A process that handled the signal would exit with 128 + SIGTERM instead.
+    assert (done.stdout, done.returncode) == ("the exit is waiting\n", -signal.SIGTERM), done.stderr
+
+
 def test_stop_on_sigterm_requires_the_main_thread(tmp_path: Path) -> None:
     refused: list[str] = []
 

@@ -36,6 +36,7 @@ from coord.aio.cluster import Cluster, Health
 from coord.aio.config_map import ConfigMap
 from coord.aio.election import Election, Hook
 from coord.aio.jobs import AsyncJobDecorator, on_behalf_of_task, once
+from coord.aio.last_step import check_cancel_after
 from coord.aio.lock import Lock
 from coord.aio.recipes import Barrier, Counter, DoubleBarrier, Party
 from coord.aio.register import Register
@@ -188,6 +189,7 @@ class Coordinator:
         """
         started, timeout = clock(), in_seconds(timeout)
         closing.exempt_enclosing(self._caller)
+        elections.skip_own_steps(self._bridge)
         before = Cancellations.of(this_task())
         stop = elections.on_behalf_of_cleanup(on_behalf_of_task(self.sync.stop))
         try:
@@ -572,8 +574,15 @@ class Coordinator:
         on_stuck: Literal["log", "abort"] | Callable[..., object] = "log",
         lock_delay: float | timedelta | None = None,
         ttl: float | timedelta | None = None,
+        cancel_after: float | timedelta = 0,
     ) -> Election:
-        """Return a candidate for the election `name`. `on_stuck` may be a coroutine function."""
+        """Return a candidate for the election `name`. `on_stuck` may be a coroutine function.
+
+        cancel_after: the seconds between `leadership.stopping` and the cancellation of the `on_elected` hook, the
+            function of `run` or the block of `lead`. The leadership is kept meanwhile, and the time counts towards
+            `stop_timeout` and a stop's grace period. A lost leadership always cancels the work immediately, and so does
+            a call of `stop` by the work itself.
+        """
         election = self.sync.election(
             name,
             value=value,
@@ -583,11 +592,16 @@ class Coordinator:
             lock_delay=lock_delay,
             ttl=ttl,
         )
-        return Election(self, election)
+        return Election(self, election, cancel_after=cancel_after)
 
     @overload
     def leader_only(
-        self, name: str, *, otherwise: Literal["raise"], lock_delay: float | timedelta | None = None
+        self,
+        name: str,
+        *,
+        otherwise: Literal["raise"],
+        lock_delay: float | timedelta | None = None,
+        cancel_after: float | timedelta = 0,
     ) -> AsyncLeaderDecorator[NoReturn]: ...
 
     @overload
@@ -597,6 +611,7 @@ class Coordinator:
         *,
         otherwise: Literal["skip", "raise"] | None = None,
         lock_delay: float | timedelta | None = None,
+        cancel_after: float | timedelta = 0,
     ) -> AsyncLeaderDecorator[None]: ...
 
     @guesses.usage('@here.leader_only("name")')
@@ -606,20 +621,36 @@ class Coordinator:
         *,
         otherwise: Literal["skip", "raise"] | None = None,
         lock_delay: float | timedelta | None = None,
+        cancel_after: float | timedelta = 0,
     ) -> AsyncLeaderDecorator[None]:
         """Decorate a coroutine function so that it runs only in the process that leads the election `name`.
 
         The function runs in the caller's task. If leadership ends, it is cancelled and the call raises LeadershipLost.
+        See `election` for `cancel_after`.
         """
-        return elections.leader_only(self._bridge, name, otherwise=otherwise, lock_delay=lock_delay)
+        return elections.leader_only(
+            self._bridge, name, otherwise=otherwise, lock_delay=lock_delay, cancel_after=cancel_after
+        )
+
+    @overload
+    def on_leader(self, fn: Hook, *, cancel_after: float | timedelta = 0) -> Hook: ...
+
+    @overload
+    def on_leader(self, *, cancel_after: float | timedelta) -> Callable[[Hook], Hook]: ...
 
     @guesses.usage("@here.on_leader", takes_function=True)
-    def on_leader(self, fn: Hook) -> Hook:
+    def on_leader(self, fn: Any = None, *, cancel_after: float | timedelta | None = None) -> Any:
         """Campaign in the election named "leader", and call `fn(leadership)` each time this process is elected.
 
-        Use this method as a decorator. A coroutine function is cancelled when `leadership.stopping` is set.
+        Use it as `@here.on_leader` or `@here.on_leader(cancel_after=5)`. A coroutine function is cancelled that many
+        seconds after `leadership.stopping` is set. See `election`.
         """
-        self.sync.on_leader(elections.elected_hook(self._bridge, fn, "on_leader"))
+        if fn is None and cancel_after is None:
+            raise TypeError("on_leader needs a function. Use it as in `@here.on_leader`.")
+        seconds = check_cancel_after(0 if cancel_after is None else cancel_after)
+        if fn is None:
+            return partial(self.on_leader, cancel_after=seconds)
+        self.sync.on_leader(elections.elected_hook(self._bridge, fn, "on_leader", seconds))
         return fn
 
     def wrap_work(self, wrapper: Wrapper) -> Wrapper:
@@ -641,8 +672,12 @@ class Coordinator:
         stop_timeout: float | timedelta = 20.0,
         on_stuck: Literal["log", "abort"] | Callable[..., object] = "log",
         lock_delay: float | timedelta | None = None,
+        cancel_after: float | timedelta = 0,
     ) -> Shards:
-        """Return a handle that distributes items among the live workers. `on_stuck` may be a coroutine function."""
+        """Return a handle that distributes items among the live workers. `on_stuck` may be a coroutine function.
+
+        cancel_after: the same as for `election`, applied to each item.
+        """
         shards = self.sync.shards(
             name,
             count=count,
@@ -651,7 +686,7 @@ class Coordinator:
             on_stuck=self._bridge.callbacks.queued(on_stuck, "on_stuck") if callable(on_stuck) else on_stuck,
             lock_delay=lock_delay,
         )
-        return Shards(self._bridge, shards)
+        return Shards(self._bridge, shards, cancel_after=cancel_after)
 
     def party(self, name: str, value: Any = None, *, member: str | None = None) -> Party:
         """Return a handle on a named set of live processes."""

@@ -18,8 +18,8 @@ from __future__ import annotations
 
 import math
 import threading
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, NamedTuple, Protocol
 
@@ -239,6 +239,18 @@ class Campaign:
         if _BODY in term.tasks:
             term.loop.post(partial(self.run_locked, self._on_task_ended, term, _BODY))
 
+    @contextmanager
+    def as_task(self, term: Term, task: object) -> Iterator[None]:
+        """Make the block a task of `term`. Never blocks, so the block must check `stopping` before it starts work."""
+        thread = threading.get_ident()
+        term.tasks.add(task)
+        term.threads.append(thread)
+        try:
+            yield
+        finally:
+            term.threads.remove(thread)
+            term.loop.post(partial(self.run_locked, self._on_task_ended, term, task))
+
     # ----------------------------------------------------------------------------------------------------------------
     # On the loop's thread. The methods after `run_locked` must be called through it, or from a method of `Owner`.
 
@@ -276,13 +288,8 @@ class Campaign:
         term.tasks.add(task)
 
         def run(call: Callable[[], None]) -> None:
-            thread = threading.get_ident()
-            term.threads.append(thread)
-            try:
+            with self.as_task(term, task):
                 call()
-            finally:
-                term.threads.remove(thread)
-                term.loop.post(partial(self.run_locked, self._on_task_ended, term, task))
 
         return run
 

@@ -376,6 +376,10 @@ def is_campaigning(election: Election) -> bool:
     return election._candidate.campaign.is_wanted
 
 
+def is_term_of(election: Election, leadership: Leadership) -> bool:
+    return (term := election._campaign.term) is not None and term.leadership is leadership
+
+
 def is_closed(election: Election) -> bool:
     """Return whether the application has closed the candidate, or has started to stop its coordinator."""
     loop = election._campaign.loop

@@ -76,6 +76,8 @@ RUN = Form(
     repeats=True, voids_result=Happened.LOSS | Happened.DISMISSAL, voids_error=Happened.LOSS | Happened.DISMISSAL
 )
 ASYNC_RUN = Form(repeats=True, voids_result=Happened.LOSS | Happened.TRANSFER, voids_error=Happened.TRANSFER)
+#: With `cancel_after`, the function may return because of any `stopping`, like a synchronous one.
+DELAYED_RUN = Form(repeats=True, voids_result=RUN.voids_result, voids_error=ASYNC_RUN.voids_error)
 LEAD = Form(voids_result=Happened.LOSS)
 LEADER_ONLY = Form()
 

@@ -13,6 +13,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from contextvars import Context
 from dataclasses import dataclass
+from datetime import timedelta
+from functools import partial
 from types import TracebackType
 from typing import Any
 
@@ -27,8 +29,10 @@ from coord._features.locks.hold import Hold
 from coord._features.locks.hold_state import HoldState
 from coord._features.locks.leader_watches import Iteration
 from coord._features.running.recording import record_invalid
+from coord._features.usage.arguments import timeout_seconds
 from coord._features.usage.callbacks import check_ignored, check_sync
 from coord._logs.logs import Log
+from coord._platform import forks
 from coord._platform.threads import Bell, copy_error
 from coord.errors import (
     ClosedError,
@@ -138,6 +142,21 @@ class Leadership(Hold):
     def value(self) -> Any:
         """A copy of the value that this leader has published."""
         return decode(self._request.value)
+
+    async def wait_stopping(self, timeout: float | timedelta | None = -1) -> bool:
+        """Wait until `stopping` is set, without a thread. Returns False after `timeout` seconds; -1 waits forever.
+
+        This is the asyncio version of `stopping.wait`, for a function with `cancel_after`.
+        """
+        seconds = timeout_seconds(timeout, self._caller.default_timeout)
+        with forks.importing("coord._platform.event_loops"):  # `import coord` must not import asyncio
+            from coord._platform.event_loops import TaskWaiter
+        stopping = self.stopping
+        waiter = TaskWaiter()
+        with self._state.stopping.listening(partial(waiter.done, None)):
+            if not stopping.is_set():
+                await waiter.wait(seconds)
+        return stopping.is_set()
 
     def update_value(self, value: Any) -> None:
         """Publish a new value for the rest of this term. Blocks for at most `default_timeout`.

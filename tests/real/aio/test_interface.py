@@ -24,12 +24,15 @@ MISSING = {
 }
 #: Names that only the async class has, besides `sync`.
 ADDED = {"Coordinator": {"call", "caller", "has_copy", "members"}}
+#: The methods that also take `cancel_after`. A thread cannot be cancelled.
+CANCELLING = {f"Coordinator.{name}" for name in ["election", "leader_only", "on_leader", "shards"]}
 #: The other names of `coord.Watch` are for coord's engine.
 WATCH = {"close", "closed", "prefix", "__iter__", *PROTOCOLS.values()}
 #: Properties that may block, and so are coroutine functions.
 AWAITED_PROPERTIES = {"ConfigMap.revision", "Counter.value"}
-#: Required parameters that have a default, which is rejected, because a release took them as `**options`.
-DEFAULTED = {"open": "data_dir", "connect": "addresses"}
+#: Required parameters that have a default. The functions reject it, because a release took them as `**options`. Without
+#: its function, `on_leader` returns a decorator.
+DEFAULTED = {"open": "data_dir", "connect": "addresses", "Coordinator.on_leader": "fn"}
 
 
 @pytest.fixture(scope="module")
@@ -110,7 +113,10 @@ def test_parameters_match(pairs) -> None:
                 assert not inspect.isfunction(inspect.getattr_static(awaited, name)), (kind, name)
             elif method is not coord.ThreePhaseTransaction.put:  # it rejects any arguments
                 ours = inspect.getattr_static(awaited, name)
-                assert parameters(ours, DEFAULTED.get(f"{kind}.{name}", "")) == parameters(method), (kind, name)
+                found = parameters(ours, DEFAULTED.get(f"{kind}.{name}", ""))
+                if f"{kind}.{name}" in CANCELLING:
+                    assert found.pop()[:2] == ("cancel_after", inspect.Parameter.KEYWORD_ONLY)
+                assert found == parameters(method), (kind, name)
 
 
 def test_entry_points_match() -> None:

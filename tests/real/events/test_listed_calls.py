@@ -28,7 +28,7 @@ WITHOUT_ROW = {
         "Election": "failures is_leader name priority",
         "Hold": "__enter__ check held lost name on_lost remaining sequencer shared slot stopping token",
         "Job": "next_due sync",
-        "Leadership": "value",
+        "Leadership": "value wait_stopping",
         "Lock": "fenced name permits priority shared timeout",
         "Observation": "__exit__ __iter__ close closed",
         "Party": "joined name",

@@ -78,6 +78,23 @@ async def use_hold(method, here, **duration):
         getattr(hold, method)(**duration)
 
 
+async def wait_stopping(here, **duration):
+    with here.election("election").lead() as leadership:
+        await leadership.wait_stopping(**duration)
+
+
+def election(here, **duration):
+    if isinstance(here, coord.aio.Coordinator):
+        return coord.aio.Election(here, here.sync.election("election"), **duration)
+    return coord.Election(here, "election", **duration)
+
+
+def shards(here, **duration):
+    if isinstance(here, coord.aio.Coordinator):
+        return coord.aio.Shards(None, here.sync.shards("shards", count=1), **duration)
+    return coord.Shards(here, "shards", count=1, **duration)
+
+
 async def put_in_transaction(here, **duration):
     change = here.config.transaction()
     change.put("k", 1, **duration)
@@ -124,8 +141,8 @@ REQUIRED = {
 #: The calls that need more setup than `HANDLES` and `REQUIRED` give. Each takes the coordinator and the duration.
 CALLS = {
     "Lock": lambda here, **duration: entered(coord.Lock(here, "lock", **duration)),
-    "Election": lambda here, **duration: entered(coord.Election(here, "election", **duration).lead()),
-    "Shards": lambda here, **duration: coord.Shards(here, "shards", count=1, **duration),
+    "Election": lambda here, **duration: entered(election(here, **duration).lead()),
+    "Shards": shards,
     "Coordinator": lambda here, **duration: entered(coord.aio.Coordinator(coord.Node(registry=None), **duration)),
     "Coordinator.start": start_another,
     "Coordinator.stop": stop_another,
@@ -140,6 +157,7 @@ CALLS = {
     "ConfigMap.watch": lambda here, **duration: entered(here.config.watch(**duration)),
     "Party.watch": lambda here, **duration: entered(here.party("party").watch(lambda members: None, **duration)),
     "Election.lead": lambda here, **duration: entered(here.election("election").lead(**duration)),
+    "Leadership.wait_stopping": wait_stopping,
     "Lock.acquire": acquire,
     "DoubleBarrier.leave": leave,
     "Hold.check": partial(use_hold, "check"),
@@ -148,7 +166,7 @@ CALLS = {
     "ConfigChanges.put": put_in_transaction,
 }
 #: These calls last as long as the duration, or require that much of the lease.
-SHORT = {"Coordinator.wait", "Hold.check"}
+SHORT = {"Coordinator.wait", "Hold.check", "Leadership.wait_stopping"}
 #: The tests at the end of this file cover these.
 SEPARATE = re.compile(r"(aio\.)?(open|connect)\(|Options\(|RegisterUnknown\.|testing\.")
 

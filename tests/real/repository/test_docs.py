@@ -209,6 +209,29 @@ def test_blocking_work_ends_before_the_handover(workdir: Path) -> None:
     assert forked_output(HAND_OVER.format(code=code), workdir).endswith("fetched\nsucceeded\n")
 
 
+#: Stops during a step.
+LAST_STEP = """
+import asyncio
+import coord.aio
+here = coord.aio.from_env(data_dir="shared")
+started = asyncio.Event()
+async def send_next_batch():
+    started.set()
+    await asyncio.sleep(0.2)
+    print("sent")
+{code}
+async def main():
+    async with here:
+        await started.wait()
+asyncio.run(main())
+"""
+
+
+def test_a_leader_finishes_its_step(workdir: Path) -> None:
+    (code,) = (block for block in blocks(read("asyncio")) if "cancel_after" in block)
+    assert forked_output(LAST_STEP.format(code=code), workdir).startswith("sent\n")
+
+
 @pytest.mark.parametrize("on_windows", [False, True])
 def test_a_signal_inside_a_hook_lets_its_cleanup_finish(on_windows: bool, workdir: Path) -> None:
     page = read("asyncio")
@@ -225,7 +248,7 @@ with coord.from_env(data_dir="shared") as again:
 
 
 def test_the_code_for_asyncio(workdir: Path) -> None:
-    lifespan, refund, _, _, shards, _ = blocks(read("asyncio"))
+    lifespan, refund, _, _, _, shards, _ = blocks(read("asyncio"))
     assert forked_output(refund, workdir) == "refunded\n"
     for position in (1, 2):  # the second run continues from the checkpoint
         assert re.fullmatch(rf"{{0: '.+'}}\n{position}\n", forked_output(shards, workdir))

@@ -35,7 +35,7 @@ from coord._features.calls.steps import Steps, W, WaitStep, run
 from coord._features.locks import blocks, closing, reentry
 from coord._features.locks.app_transactions import APP_TRANSACTIONS, AppTransactions
 from coord._features.locks.hold import Hold as Hold
-from coord._features.locks.hold import await_lease, check_granted, give_up, leave, why_not_held
+from coord._features.locks.hold import await_lease, check_granted, claim_entry, give_up, leave, why_not_held
 from coord._features.locks.hold_state import Phase, request_of, state_of
 from coord._features.locks.lost_waits import guarded
 from coord._features.running.recording import record_loss, record_request, record_skip
@@ -321,7 +321,9 @@ class Lock:
             hold = self._acquire(acquisition)
             if hold is None:
                 raise timed_out(self)
-            block.entry, block.hold = acquisition.entry, hold
+            if acquisition.entry is not None:
+                block.entry = claim_entry(hold)
+            block.hold = hold
             check_granted(hold, block.entry)
             return hold
         except BaseException:
@@ -580,7 +582,7 @@ class Acquisition:
     def _enter(self, retained: reentry.Retained) -> None:
         lock = self._lock
         transactions = lock._transactions if lock._until_commit else None
-        entry = reentry.Entry(retained, lock.shared, transactions, lock._free, self._in_block)
+        entry = reentry.Entry(retained, lock.shared, transactions, lock._free)
         self.entry = lock._entry = entry  # first, so that `cancel` finds it after an interrupt
         self.hold = retained.hold
         retained.entries[entry] = True

@@ -59,6 +59,7 @@ class Entry:
     transactions: KeeperSource | None
     #: Frees the entry's handle if the hold outlives the entry.
     on_outlived: Callable[[Hold], None]
+    #: Whether a block has taken the entry over, and will end it.
     in_block: bool = False
 
     @property

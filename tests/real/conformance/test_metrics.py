@@ -119,6 +119,14 @@ def test_locks(create, metrics, fork):
     assert sum(value for series, value in page.items() if series.startswith("coord_lock_losses_total")) == 1
 
 
+def test_a_reentrant_lock_counts_once(create, metrics, fork):
+    here = create(registry=metrics.registry).start()
+    fork()
+    with here.lock("nested", reentrant=True), here.lock("nested", reentrant=True):
+        metrics.expect(lock_series("nested", holders=1, wait_seconds_count=1) | {"coord_locks_held": 1})
+    metrics.expect(lock_series("nested", holders=0, hold_seconds_count=1) | {"coord_locks_held": 0})
+
+
 def job_series(succeeded, failed, running, consecutive_failures):
     return {
         f"coord_job_runs_total{{name={ODD_NAME},result=succeeded}}": succeeded,

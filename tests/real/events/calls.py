@@ -101,6 +101,7 @@ CALLS = [
     Call("Lock.__enter__ Lock.__exit__", lambda s, **t: s.enter(s.here.lock(s.name, **t))),
     Call("Lock.__enter__ (a semaphore)", lambda s, **t: s.enter(s.here.lock(s.name, permits=2, **t))),
     Call("Coordinator.locks", lambda s, **t: s.enter(s.here.locks(s.name, f"{s.name}/second", **t))),
+    Call("Lock.__enter__ (re-entrant)", lambda s, **t: s.enter_twice(s.here.lock(s.name, reentrant=True, **t))),
     Call("Lock.release", lambda s: s.lock.release(), after=Scene.acquire),
     Call("Lock.locked", lambda s: s.lock.locked()),
     Call("Lock.describe", lambda s: s.lock.describe()),
@@ -110,6 +111,8 @@ CALLS = [
     Call("Hold.downgrade", lambda s: s.hold.downgrade(), after=Scene.take_hold),
     Call("Coordinator.check_sequencer", lambda s, **t: s.here.check_sequencer(s.sequencer, **t), given=Scene.hold_once),
     Call("Coordinator.locked", lambda s, **t: s.here.locked(s.name, **t)(s.body())(), is_true=True),
+    Call("Coordinator.locked (re-entrant)", lambda s, **t: s.call_twice(s.here.locked(s.name, reentrant=True, **t)),
+         is_true=True),
     Call("Coordinator.locked (skipping)", lambda s: s.here.locked(s.name, on_busy="skip")(s.body())(), is_true=True),
 
     Call("Election.lead Lead.__enter__ Lead.__exit__", lambda s, **t: s.enter(s.election.lead(**t))),

@@ -99,6 +99,18 @@ class Scene:
             self.later(self.lock.release)
         return acquired
 
+    def enter_twice(self, lock):
+        with lock:
+            self.enter(lock)
+
+    def call_twice(self, decorator):
+        inner = decorator(self.body())
+
+        def outer():
+            return inner()
+
+        return decorator(outer)()
+
     def hold_once(self):
         with self.lock as hold:
             self.sequencer = hold.sequencer

@@ -134,7 +134,7 @@ def here(request, directory):
 
 kinds = pytest.mark.parametrize(
     "options",
-    [{}, *slow({"cached": True}, {"shared": True}, {"permits": 2}, {"ttl": 600})],
+    [{}, *slow({"reentrant": True}, {"cached": True}, {"shared": True}, {"permits": 2}, {"ttl": 600})],
     ids=lambda options: "".join(options) or "plain",
 )
 
@@ -208,6 +208,38 @@ def test_several_async_locks(here, run):
             pass
 
     check_every_line(here, "account", partial(run, block), depth=2)
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_an_inner_use_of_a_reentrant_lock_ends_only_itself(here, is_async):
+    api = coord.aio.Coordinator(here) if is_async else here
+    lock, outer = api.lock("account", reentrant=True), here.lock("account", reentrant=True)
+    decorated = api.locked("account", reentrant=True)(work if is_async else lambda: None)
+
+    def block():
+        with lock:
+            decorated()
+
+    async def async_block():
+        async with lock:
+            await decorated()
+
+    def run_in_this_task():
+        with pytest.raises(StopIteration):  # an inner use never waits
+            async_block().send(None)
+
+    async def check():
+        done, is_interrupted = {}, True
+        while is_interrupted:
+            hold = outer.acquire()
+            is_interrupted = interrupt(run_in_this_task if is_async else block, done, 1)
+            assert hold.held(), is_interrupted
+            outer.release()
+            assert not hold.held(), is_interrupted
+        assert sum(map(len, done.values())) > 50
+
+    with without_collections():
+        asyncio.run(check())
 
 
 def test_lead(here):

@@ -49,6 +49,14 @@ def test_a_member_that_does_not_answer_fails(running, monkeypatch, error):
     assert marks(running, "--name", checks.ALONE)["health"] == ERROR
 
 
+@pytest.mark.parametrize("name", ["", "new"])
+def test_a_read_only_volume_is_not_blamed_on_the_user(workdir, monkeypatch, name):
+    monkeypatch.setattr(os, "access", Mock(return_value=False))
+    monkeypatch.setattr("tempfile.TemporaryFile", Mock(side_effect=OSError(errno.EROFS, "Read-only file system")))
+    finding = checks.check_directory(Mock(data_dir=str(workdir / name)))
+    assert (finding.mark, finding.fix) == (ERROR, "Mount that file system read-write.")
+
+
 def test_a_member_that_hangs_during_the_checks_fails(running, monkeypatch):
     monkeypatch.setattr(doctor, "member_lag", Mock(side_effect=NO_ANSWER))
     assert marks(running)["health"] == ERROR

@@ -377,7 +377,7 @@ _CHECK_BEFORE_RETRY = "; check whether the request took effect before retrying"
 def timeout_error(unsent: bool, seconds: float, why: str, leader: str | None) -> CoordError:
     """Build the error that `GroupView.no_answer` returns when a retry may succeed."""
     # Transactions drop the advice after the first "; ", because it does not apply to them.
-    seconds = round(seconds, 3)  # often the remainder of a longer timeout
+    seconds = round(seconds, 3)
     # A call that does not wait fails in a known outage, and "within 0 s" would look like a wrong setting.
     failure = f"no answer within {seconds:g} s" if seconds else "no answer"
     if unsent:

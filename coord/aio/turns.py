@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from datetime import timedelta
 
+from coord._features.calls.remainder import remainder
 from coord._features.config.turns import Turn
 from coord._platform.event_loops import TaskWaiter
 from coord.aio.bridge import Bridge
@@ -22,6 +23,6 @@ async def own_turn(
     turn = Turn(caller, kind, name, caller.deadline(loop, timeout), asyncio.get_running_loop())
     try:
         await bridge.run(turn.steps(TaskWaiter), timeout)
-        yield turn, max(0.0, turn.deadline - loop.clock()) if turn.has_waited else timeout
+        yield turn, remainder(turn.deadline - loop.clock(), timeout) if turn.has_waited else timeout
     finally:
         turn.leave()

@@ -17,11 +17,12 @@ from coord._client.conditions import RESPONSE_SECONDS
 from coord._client.loop import Loop
 from coord._client.proposals import EXPIRED, WITHDRAWN, Maker
 from coord._client.stop_state import StopPhase
-from coord._client.view import ConfigReader, ConsensusView, GroupView
+from coord._client.view import ConfigReader, ConsensusView, GroupView, timeout_error
 from coord._consensus.machine.commands import WINDOW
 from coord._durations import in_seconds
 from coord._features.calls import steps
 from coord._features.calls.config_writes import check_max_age, check_revision
+from coord._features.calls.remainder import Remainder, remainder
 from coord._features.calls.status import Status
 from coord._features.running import lost_terms
 from coord._platform import forks
@@ -35,6 +36,7 @@ from coord.errors import (
     CoordError,
     ForkedError,
     OutcomeUnknown,
+    PermanentError,
     QueueFull,
     Unavailable,
     Unsupported,
@@ -254,7 +256,7 @@ class Caller:
         seconds, started_at = math.inf if timeout == -1 else self._seconds(timeout), clock()
         started = self.lifecycle.start_on_use(max(seconds, RESPONSE_SECONDS))
         left = max(0.01, round(seconds - (clock() - started_at), 2))  # rounded for error messages
-        return started, timeout if seconds in (0, math.inf) else left
+        return started, timeout if seconds in (0, math.inf) else remainder(left, timeout)
 
     def await_start(self, timeout: float | timedelta | None) -> float | None:
         """Like `try_start`, but return only the remaining timeout, and raise Unavailable if the start takes longer."""
@@ -373,7 +375,7 @@ class Caller:
         if self._seconds(timeout) == 0:
             self.await_start(timeout)
             self.running_loop().check()
-            raise self.no_answer(True, 0.0)
+            raise self.no_answer(True, timeout if isinstance(timeout, Remainder) else 0.0)
 
     def await_session(self, deadline: float) -> None:
         """Wait until the next attempt to open the session succeeds or fails. Do nothing if it is already open.
@@ -483,8 +485,13 @@ class Caller:
         seconds = self.default_timeout if timeout is None else timeout
         if seconds > lost_terms.TRAPPED_SECONDS and lost_terms.is_trapped(self.loop):
             return self.cut_short(unsent)
-        error = self.view.no_answer(unsent, seconds)
-        if timeout == 0 and isinstance(error, Unavailable) and self.view.is_ready():
+        whole = self._seconds(timeout.whole) if isinstance(timeout, Remainder) else seconds
+        error = self.view.no_answer(unsent, whole)
+        if seconds < whole / 2 and not isinstance(error, PermanentError) and self.view.is_ready():
+            # Nothing suggests that the group is at fault.
+            why = f"the call's earlier steps and waits left only {seconds:.3f} s for its last request"
+            error = timeout_error(unsent, whole, why, getattr(error, "leader", None))
+        elif timeout == 0 and isinstance(error, Unavailable) and self.view.is_ready():
             return not_ready(_NO_TIME, error.leader)
         refusal = None if (loop := self.loop_with_engine) is None else loop.local.own.refusal
         if refusal is not None and isinstance(error, OutcomeUnknown):

@@ -18,6 +18,7 @@ from coord._client.view import UNKNOWN, ConfigReader, GroupView
 from coord._durations import in_seconds
 from coord._features.calls.caller import Caller
 from coord._features.calls.config_writes import check_max_age
+from coord._features.calls.remainder import remainder
 from coord._features.calls.remote_view import RemoteView
 from coord._features.locks import blocks
 from coord._features.running.enclosing import is_inside_block, is_inside_work
@@ -116,7 +117,7 @@ def _attempt(
     if not linearizable and not view.has_data():
         deadline = caller.deadline(loop, timeout)
         view.await_data(in_seconds(timeout))
-        timeout = round(max(0.0, deadline - loop.clock()), 2)  # rounded for error messages
+        timeout = remainder(deadline - loop.clock(), in_seconds(timeout))
     for asks_group in consistencies(caller, loop, subject, linearizable, max_age):
         found = look(caller.config_as_of(asks_group, timeout, max_age, min_revision))
     check_moved(view)

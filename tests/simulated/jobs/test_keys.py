@@ -46,6 +46,10 @@ class Shop(ClientDeployment):
         return {attempt.key: attempt.state for attempt in reversed(job.attempts)}
 
 
+def fail():
+    raise coord.CoordError("the card was declined")
+
+
 @pytest.fixture
 def shop():
     with Shop() as shop:
@@ -285,3 +289,44 @@ def test_operations_apply_to_the_whole_job_or_are_refused(shop):
     operations.remove(shop.store, "charge")
     shop.group.run(1)
     assert attempt(charge, "1") == "ran"
+
+
+@pytest.mark.parametrize("lock_per_key", [False, True])
+@pytest.mark.parametrize("after", ["listing", "holder", "record"])
+def test_a_cancellation_spares_the_attempt_that_starts_meanwhile(shop, monkeypatch, lock_per_key, after):
+    options = {"lock_per_key": lock_per_key, "retry": 0}
+    shop.call("b", "1", 5, work=fail, **options)
+    (shown,) = list_jobs(shop.store)["charge"].active
+    calls = []
+
+    def retry():
+        if not calls:
+            shop.group.run(5)
+            calls.append(shop.call("b", "1", 5, **options))
+
+    if after == "listing":
+        retry()
+    else:
+        owner, method = (shop.store, "holder") if after == "holder" else (operations, "_find_run")
+        read = getattr(owner, method)
+        monkeypatch.setattr(owner, method, lambda *arguments: (read(*arguments), retry())[0])
+    with pytest.raises(coord.CoordError, match="ended"):
+        operations.cancel(shop.store, "charge", "operator", run=shown.id)
+    shop.group.run(10)
+    assert calls == [["ran"]]
+    assert [attempt.state for attempt in list_jobs(shop.store)["charge"].attempts] == ["done", "failed"]
+
+
+def test_a_conditional_pause_keeps_the_pause_that_starts_meanwhile(shop, monkeypatch):
+    read = shop.store.read
+
+    def read_and_lose_the_race(*arguments):
+        monkeypatch.undo()
+        found = read(*arguments)
+        operations.pause(shop.store, "charge", "bob", None, "audit")
+        return found
+
+    monkeypatch.setattr(shop.store, "read", read_and_lose_the_race)
+    with pytest.raises(coord.CoordError, match=r"paused by bob in the meantime \(audit\)"):
+        operations.pause(shop.store, "charge", "ada", 60, "", replace=False)
+    assert list_jobs(shop.store)["charge"].pause.by == "bob"

@@ -1,4 +1,4 @@
-"""The Grafana dashboard for coord. It shows problems first, then jobs, elections and locks, then Raft and disks.
+"""The Grafana dashboard for coord. It shows health first, then jobs, elections and locks, then Raft and disks.
 
 The panels are plain data, from which `render` builds the JSON. `tests/real/metrics` evaluates every query.
 """
@@ -45,6 +45,8 @@ class Panel(NamedTuple):
     description: str = ""
     #: The heading of the column by which a table is sorted, in descending order.
     sort_by: str = ""
+    #: Replaces `limit` if low values are bad: the panel is red below the first value, and orange below the second.
+    minimums: tuple[float, float] | None = None
 
 
 def _filter(*variables: str) -> str:
@@ -75,9 +77,14 @@ def _rate(metric: str, *labels: str, suffix: str = "") -> tuple[PanelQuery, ...]
     return (PanelQuery(_legend(labels) + suffix, per_node(f"rate({metric}{{{_NODE}}}[{_RATE}])", *labels)),)
 
 
-def _quantiles(histogram: str) -> tuple[PanelQuery, ...]:
+def _quantiles(title: str, histogram: str, width: int = 6) -> Panel:
     buckets = f"{histogram}_bucket{{{_NODE}}}"
-    return tuple(PanelQuery(f"{_BY_NODE} p{percent}", quantile(percent / 100, buckets, _RATE)) for percent in (50, 99))
+    queries = (PanelQuery(f"{_BY_NODE} p{percent}", quantile(percent / 100, buckets, _RATE)) for percent in (50, 99))
+    description = (
+        "The median and the 99th percentile are estimated from the buckets of a histogram. The true value can be "
+        "anywhere in the same bucket."
+    )
+    return Panel(f"{title}, estimated", tuple(queries), "s", width=width, description=description)
 
 
 def _group_gauge(metric: str) -> tuple[PanelQuery, ...]:
@@ -119,6 +126,14 @@ def _texts(texts: dict[int, str]) -> list[dict[str, Any]]:
 def _thresholds(limit: float | None, below: str = "green", above: str = "red") -> dict[str, Any]:
     steps = [{"color": below, "value": None}, *([] if limit is None else [{"color": above, "value": limit}])]
     return {"mode": "absolute", "steps": steps}
+
+
+def _panel_thresholds(panel: Panel) -> dict[str, Any]:
+    if panel.minimums is None:
+        return _thresholds(panel.limit)
+    # Of several colours that start at the same value, only the last applies.
+    colors = dict(zip((None, *panel.minimums), ("red", "orange", "green"), strict=True))
+    return {"mode": "absolute", "steps": [{"color": color, "value": value} for value, color in colors.items()]}
 
 
 _SECONDS = {"unit": "s"}
@@ -231,14 +246,26 @@ _ROLE_CHANGES = increase(f"coord_elastic_role_changes_total{{{_GROUP}}}", _INTER
 _STARTED_EMPTY = f"coord_elastic_started_empty_timestamp_seconds{{{_GROUP}}}"
 _NOTICES = "|".join(NOTICE_KINDS)
 _PROBLEMS = _problems(f'kind!~"{_NOTICES}"')
+_UP = f"coord_up{{{_GROUP}}}"
+#: The series of a dead group vanish, and Grafana would omit that group. The fallbacks give it a 0 instead.
+_REPORTING = f"{per_group(_UP)} or 0 * max by (group) (last_over_time({_UP}[{_RANGE}])) or on () vector(0)"
 
 _COMMON_ROWS: dict[str, tuple[Panel, ...]] = {
     "Health": (
         Panel(
+            "Reporting nodes",
+            (PanelQuery(_BY_GROUP, _REPORTING),),
+            kind="stat",
+            width=6,
+            minimums=(1, 1),
+            description="Nodes that are running and that Prometheus can scrape. At 0, the other panels cannot show "
+            "the group's problems. A group that has stopped stays listed while it has data in the time range.",
+        ),
+        Panel(
             "Problems",
             _PROBLEMS,
             kind="stat",
-            width=16,
+            width=12,
             limit=1,
             description="Run `coord status` to see each problem and its remedy.",
         ),
@@ -246,6 +273,7 @@ _COMMON_ROWS: dict[str, tuple[Panel, ...]] = {
             "Notices",
             _problems(f'kind=~"{_NOTICES}"'),
             kind="stat",
+            width=6,
             description="States that are deliberate or usually need no action.",
         ),
         Panel("Problems over time", _PROBLEMS, width=24),
@@ -257,9 +285,16 @@ _COMMON_ROWS: dict[str, tuple[Panel, ...]] = {
         Panel("Job runs", _JOB_RUNS, kind="bars"),
         _bars("Lock acquisitions", _BY_NAME, _total("coord_named_lock_wait_seconds_count", _INTERVAL)),
         _bars("Time spent waiting for locks", _BY_NAME, _total("coord_named_lock_wait_seconds_sum", _INTERVAL), "s"),
-        _stat("Writes in the time range", _BY_GROUP, f"sum by (group) ({_WRITES})"),
-        _stat("Writes timed out", _BY_GROUP, f"sum by (group) ({_WRITES_GIVEN_UP})", limit=1),
-        _stat("Locks and leaderships lost", _BY_GROUP, f"sum by (group) ({_LOCKS_LOST})", limit=1),
+        _stat("Writes in the time range", _BY_GROUP, f"sum by (group) ({_WRITES})")._replace(width=5),
+        _stat("Writes timed out", _BY_GROUP, f"sum by (group) ({_WRITES_GIVEN_UP})", limit=1)._replace(width=5),
+        Panel(
+            "Locks and leaderships lost, excluding killed holders",
+            (PanelQuery(_BY_GROUP, f"sum by (group) ({_LOCKS_LOST})"),),
+            kind="stat",
+            limit=1,
+            description="Each holder counts its own losses, which a killed process cannot do. The replacement of a "
+            "killed leader appears under 'Leader changes'.",
+        ),
         _stat("Election and shard errors", _BY_GROUP, f"sum by (group) ({_HOOK_ERRORS})", limit=1),
     ),
     "Schedules": (_SCHEDULES, Panel("Time overdue", (PanelQuery(_BY_NAME, _OVERDUE),), "s", width=9)),
@@ -277,8 +312,8 @@ _COMMON_ROWS: dict[str, tuple[Panel, ...]] = {
     ),
     "Locks by node, writes, sessions and keys": (
         Panel("Locks and leaderships held", _gauge("coord_locks_held")),
-        Panel("Lock wait time", _quantiles("coord_lock_wait_seconds"), "s"),
-        Panel("Lock hold time", _quantiles("coord_lock_hold_seconds"), "s"),
+        _quantiles("Lock wait time", "coord_lock_wait_seconds", width=8),
+        _quantiles("Lock hold time", "coord_lock_hold_seconds", width=8),
         Panel("Writes", _rate("coord_raft_proposals_total", "result"), "ops", width=6),
         Panel("Pending writes", _gauge("coord_raft_proposals_pending"), width=6),
         Panel("Sessions", _group_gauge("coord_sessions"), width=6),
@@ -290,7 +325,15 @@ _MEMBER_ROWS: dict[str, tuple[Panel, ...]] = {
     "Raft health": (
         _stat("Raft leader", _BY_NODE, f"{per_node(f'coord_raft_is_leader{{{_GROUP}}}')} == 1"),
         _stat("Members running", _BY_GROUP, f"sum by (group) ({_MEMBER_ROLES})"),
-        _stat("Failure tolerance", _BY_GROUP, f"max by (group) (coord_raft_failure_tolerance{{{_GROUP}}})"),
+        Panel(
+            "Failure tolerance",
+            _group_gauge("coord_raft_failure_tolerance"),
+            kind="stat",
+            width=6,
+            minimums=(0, 1),
+            description="The number of further members that may fail. At 0, the next failure stops the group, which "
+            "is always the case for one or two members.",
+        ),
         _stat(
             "Raft leader changes, last hour",
             _BY_GROUP,
@@ -312,8 +355,8 @@ _MEMBER_ROWS: dict[str, tuple[Panel, ...]] = {
         ),
     ),
     "Member load and latency": (
-        Panel("Commit latency", _quantiles("coord_raft_commit_seconds"), "s", width=6),
-        Panel("Background loop lag", _quantiles("coord_loop_lag_seconds"), "s", width=6),
+        _quantiles("Commit latency", "coord_raft_commit_seconds"),
+        _quantiles("Background loop lag", "coord_loop_lag_seconds"),
         Panel("Background loop utilization", _rate("coord_loop_busy_seconds_total"), "percentunit", width=6),
         Panel("Clients", _gauge("coord_clients"), width=6),
     ),
@@ -346,7 +389,7 @@ _MEMBER_ROWS: dict[str, tuple[Panel, ...]] = {
         _stat("Automatic recoveries", _BY_GROUP, f"max by (group) (coord_elastic_recoveries{{{_GROUP}}})", limit=1),
     ),
     "Disk": (
-        Panel("Fsync latency", _quantiles("coord_wal_fsync_seconds"), "s", width=6),
+        _quantiles("Fsync latency", "coord_wal_fsync_seconds"),
         Panel("Log size", _gauge("coord_wal_size_bytes"), "bytes", width=6),
         Panel("Bytes written", _rate("coord_wal_written_bytes_total"), "Bps", width=6),
         Panel("Snapshots", _rate("coord_snapshots_total", "result"), "ops", width=6),
@@ -408,7 +451,7 @@ def _panel(panel: Panel) -> dict[str, Any]:
         }
         for number, query in enumerate(panel.queries)
     ]
-    defaults = {"unit": panel.unit, "min": 0, "thresholds": _thresholds(panel.limit)}
+    defaults = {"unit": panel.unit, "min": 0, "thresholds": _panel_thresholds(panel)}
     result: dict[str, Any] = {
         "type": panel.kind,
         "title": panel.title,

@@ -127,8 +127,28 @@ def test_rates_have_data_when_zoomed_in_with_one_scrape_a_minute(tmp_path):
     promtool(tmp_path, [(series, {"promql_expr_test": checks})])
 
 
-def test_problems_come_first():
-    assert min(PANELS, key=lambda panel: (panel["gridPos"]["y"], panel["gridPos"]["x"]))["title"] == "Problems"
+def test_reporting_nodes_and_problems_come_first():
+    ordered = sorted(PANELS, key=lambda panel: (panel["gridPos"]["y"], panel["gridPos"]["x"]))
+    assert [panel["title"] for panel in ordered[:2]] == ["Reporting nodes", "Problems"]
+
+
+@pytest.mark.parametrize(
+    ("title", "colors"),
+    [("Reporting nodes", {0: "red", 1: "green"}), ("Failure tolerance", {-1: "red", 0: "orange", 1: "green"})],
+)
+def test_low_values_are_not_green(title, colors):
+    (steps,) = (panel["fieldConfig"]["defaults"]["thresholds"]["steps"] for panel in PANELS if panel["title"] == title)
+    for value, color in colors.items():
+        assert [one["color"] for one in steps if one["value"] is None or one["value"] <= value][-1] == color
+
+
+@needs_promtool
+def test_a_dead_group_has_no_reporting_nodes(tmp_path):
+    dead = {of("coord_up", node, group="dead"): step(1, None, 20) for node in "ab"}
+    alive = {of("coord_up", node): steady(node != "stalled") for node in ("a", "b", "stalled")}
+    query = "Reporting nodes", "{{group}}"
+    check(tmp_path, dead | alive, {query: {'{group="g"}': 2, '{group="dead"}': 0}})
+    check(tmp_path, {of("coord_up", "a"): step(1, None, 5)}, {query: {"{}": 0}})
 
 
 @needs_promtool

@@ -58,7 +58,8 @@ class Expected:
         for series in self.samples.prometheus.query("coord_problem", self.at):
             counts |= Counter({series["metric"]["kind"]: int(series["value"][1])})
         problems = {kind: exactly(count) for kind, count in counts.items()} or {"": ZERO}
-        return {"Problems": problems, "Notices": {"": ZERO}, "Problems over time": problems}
+        reporting = {"Reporting nodes": {"": exactly(len(NODES))}}
+        return reporting | {"Problems": problems, "Notices": {"": ZERO}, "Problems over time": problems}
 
     def _application(self) -> dict[str, Series]:
         total, recent = self.ledger.total, self.last_interval.total
@@ -75,7 +76,7 @@ class Expected:
             "Time spent waiting for locks": {name: recent(f"{_WAIT}_sum", name=name) for name in scenario.LOCKS},
             "Writes in the time range": {"": total(WRITES)},
             "Writes timed out": {"": total(WRITES, result="given_up")},
-            "Locks and leaderships lost": {"": total("coord_lock_losses_total")},
+            "Locks and leaderships lost, excluding killed holders": {"": total("coord_lock_losses_total")},
             "Election and shard errors": {"": total("coord_hook_errors_total")},
         }
 
@@ -205,11 +206,11 @@ class Expected:
             "Clients": dict.fromkeys(NODES, exactly(clients)),
             "Config keys": {"": keys},
             "Log size": {node: exactly(self.cluster.log_bytes(node)) for node in NODES},
-            "Lock wait time": self._recorded_quantiles("coord_lock_wait_seconds"),
-            "Lock hold time": self._recorded_quantiles("coord_lock_hold_seconds"),
-            "Commit latency": self._counted_quantiles("coord_raft_commit_seconds"),
-            "Background loop lag": self._counted_quantiles("coord_loop_lag_seconds"),
-            "Fsync latency": self._counted_quantiles("coord_wal_fsync_seconds"),
+            "Lock wait time, estimated": self._recorded_quantiles("coord_lock_wait_seconds"),
+            "Lock hold time, estimated": self._recorded_quantiles("coord_lock_hold_seconds"),
+            "Commit latency, estimated": self._counted_quantiles("coord_raft_commit_seconds"),
+            "Background loop lag, estimated": self._counted_quantiles("coord_loop_lag_seconds"),
+            "Fsync latency, estimated": self._counted_quantiles("coord_wal_fsync_seconds"),
         }
 
     def _mean(self, legend: str, summary: str, name: str) -> Series:

@@ -21,16 +21,30 @@ def test_a_failing_job_is_found_paused_and_run_again(entry, here, connect):
     assert (report["backend"] == "members") != entry.is_external
     assert "raise OSError" in viewer.get("job.json", name="bills/send")["attempts"][0]["traceback"]
 
-    until(lambda: viewer.act("pause", "bills/send", reason="audit", duration=3600).is_success)
+    # A request that has timed out may have taken effect, and its repetition is then a conflict.
+    until(lambda: viewer.act("pause", "bills/send", reason="audit", duration=3600).status_code in (200, 409))
     pause = viewer.await_state("bills/send", "paused")["pause"]
     assert (pause["by"], pause["reason"]) == ("ada", "audit")
-    until(lambda: viewer.act("resume", "bills/send").is_success)
+    until(lambda: "paused by ada in the meantime (audit)" in viewer.act("pause", "bills/send").text)
+    until(lambda: viewer.act("resume", "bills/send", since=pause["since"]).is_success)
 
     viewer.run("bills/send")
     assert [run["state"] for run in viewer.await_state("bills/send", "scheduled")["runs"]] == ["failed", "done"]
     assert viewer.get("job.json", name="bills/send")["attempts"][0]["triggered_by"] == "ada"
     assert viewer.run("bills/send")["completed"] and len(calls) == 2
     viewer.await_problems()
+
+
+def test_a_cancellation_names_its_run(here, connect):
+    viewer, shown = Viewer.of(here), [None]
+
+    @connect("celery").once("export", key="unused")
+    def export():
+        shown.append(viewer.await_run("export", other_than=shown[-1]))
+        if len(shown) == 3:
+            until(lambda: "has already ended" in viewer.act("cancel", "export", run=shown[1]).text)
+
+    assert [export.run(key=key).outcome for key in "12"] == ["ran", "ran"]
 
 
 def test_only_waiting_for_a_lock_is_a_problem(here, connect, monkeypatch):

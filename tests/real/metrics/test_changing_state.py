@@ -100,7 +100,7 @@ def test_a_late_cancellation_spares_the_next_run(page, charge):
         end_second = charge("1")
         page.click("[value=cancel]")
         assert result(page) == "That run of job 'charge' has already ended. Nothing was changed."
-    assert page.text(".job .name small") == "on web-1 · previous attempt: OSError('declined')"
+    assert page.text(".job .name small") == "previous attempt: OSError('declined')"
     assert end_second() is None
 
 

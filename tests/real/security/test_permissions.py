@@ -13,6 +13,7 @@ import coord
 from coord._consensus.security.permissions import DEFAULT_PERMISSIONS, Permissions, parse_permissions
 from coord._consensus.wire.version import NEWEST
 from real.security.secure_group import SecureGroup
+from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 
 
@@ -137,13 +138,14 @@ def test_a_read_only_client_observes_locks_and_elections(
 
 
 def test_only_an_admin_changes_the_members(locked: SecureGroup, restricted_client: Callable[..., coord.Client]) -> None:
-    usual, admin = restricted_client("usual"), restricted_client("admin", "admin")
+    usual, admin = restricted_client("usual", options=STEADY), restricted_client("admin", "admin", options=STEADY)
     usual.config["anything"] = 1
     assert [member.name for member in usual.cluster.members()] == ["a", "b", "c"]
     refused("transfer leadership or change the membership", lambda: usual.cluster.remove("c"))
     refused("transfer leadership", usual.cluster.transfer_leadership)
     # Remove neither the leader, which handles the request, nor the member that forwards the response.
-    name = next(name for name in "abc" if name not in (admin.home, admin.cluster.leader()))
+    leader = until(admin.cluster.leader, "the client knows the leader")
+    name = next(name for name in "abc" if name not in (admin.home, leader))
     admin.cluster.remove(name)
     assert [member.name for member in admin.cluster.members()] == [each for each in "abc" if each != name]
 

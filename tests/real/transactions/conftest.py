@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import secrets
+import zlib
 
 import pytest
 
 import coord
+from coord.testing import Group
 from real.transactions.cases import POSTGRESQL_CASES, Database
 from support import databases
 from support.postgres_fixtures import pgbouncer, postgres, postgres_template  # noqa: F401
@@ -24,6 +26,13 @@ def standby(postgres_template):  # noqa: F811
 def here():
     with coord.Node(options=coord.Options(default_timeout=60.0), registry=None) as node:
         yield node
+
+
+@pytest.fixture(autouse=True)
+def fixed_seed(request, monkeypatch):
+    """Replace the random seed of `check_participant`. Each test has its own, because tests share their database."""
+    seed = zlib.crc32(request.node.name.encode())
+    monkeypatch.setattr("coord.testing.participants.Group", lambda **arguments: Group(**arguments | {"seed": seed}))
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ from prometheus_client.multiprocess import MultiProcessCollector
 
 from coord.metrics.multiprocess_files import NodeFiles
 from support.ports import free_port
-from support.waiting import MAX_WAIT
+from support.waiting import LONG_WAIT
 
 
 @pytest.fixture
@@ -23,7 +23,7 @@ def counted_holds(tmp_path):
     def run(program):
         environment = {**os.environ, "PROMETHEUS_MULTIPROC_DIR": str(tmp_path)}
         command = [sys.executable, "-c", textwrap.dedent(program)]
-        subprocess.run(command, env=environment, cwd=tmp_path, check=True, timeout=MAX_WAIT)
+        subprocess.run(command, env=environment, cwd=tmp_path, check=True, timeout=LONG_WAIT)
         registry = CollectorRegistry()
         MultiProcessCollector(registry, str(tmp_path))
         labels = {"group": "coord", "node": "a", "name": "x"}
@@ -94,6 +94,7 @@ def test_a_forked_child_under_gevent_does_not_continue_to_write(counted_holds):
         from gevent import monkey
         monkey.patch_all()
         import os, time, coord, prometheus_client
+        from prometheus_client.multiprocess import MultiProcessCollector
         from coord.metrics import multiprocess
         multiprocess._INTERVAL_SECONDS = 0.02
         labels = {"group": "coord", "node": "a", "name": "x"}
@@ -106,6 +107,10 @@ def test_a_forked_child_under_gevent_does_not_continue_to_write(counted_holds):
             with here.lock("x"):
                 pass
             os.waitpid(child, 0)
+            # The stop waits only one interval for the last write.
+            MultiProcessCollector(files := prometheus_client.CollectorRegistry())
+            while not files.get_sample_value("coord_named_lock_hold_seconds_count", labels):
+                time.sleep(0.02)
     """
     assert counted_holds(program) == 1
 

@@ -16,6 +16,7 @@ from coord._backends.helper import Helper
 from coord._backends.host import Host, HostSelector
 from coord._consensus.storage.directory import is_locked
 from coord._consensus.wire.client_messages import Declined
+from coord._durations import deadline_after, time_left
 from coord._logs.logs import blocking_logger
 from coord._platform.clock import clock
 from coord._platform.spawn import SpawnError
@@ -42,9 +43,9 @@ class ElasticHost(Host):
     _stopping = _client_stopped = False
 
     def start(self, timeout: float) -> None:
-        deadline = clock() + timeout
+        deadline = deadline_after(clock(), timeout)
         super().start(timeout)
-        self._presence = presence.Presence(self._path, deadline - clock())
+        self._presence = presence.Presence(self._path, time_left(deadline, clock()))
 
     def begin_stop(self) -> None:
         self._stopping = True

@@ -24,6 +24,7 @@ from coord._client.remote.engine import Remote
 from coord._consensus.raft.membership import NAME_BYTES_MAX
 from coord._consensus.storage.liveness import LivenessLock
 from coord._consensus.wire.version import NEWEST
+from coord._durations import deadline_after, time_left
 from coord._features.calls.status import Status
 from coord._features.coordinator import Coordinator
 from coord._features.elections.local_leader import LocalHost
@@ -155,7 +156,7 @@ class SharedBackend(ClientBackend):
     # -- starting and stopping
 
     def begin_lifetime(self, timeout: float) -> None:
-        deadline = clock() + timeout
+        deadline = deadline_after(clock(), timeout)
         if (named := with_name(self.config)) is not self.config:
             self._configure(named)
             if self._has_name_of_member:
@@ -169,7 +170,7 @@ class SharedBackend(ClientBackend):
             self._liveness = LivenessLock(self._data_dir, self._caller.owner.rpartition("~")[2], NEWEST)
             if not self.config.voters:
                 self._user = DirectoryUser(self._data_dir, self._host.incarnation, self._caller.options.session_ttl)
-            super().begin_lifetime(max(0.0, deadline - clock()))
+            super().begin_lifetime(time_left(deadline, clock()))
         except BaseException as error:
             stops_member = self._host.member is not None
             self.end_lifetime(stop_limits.CLOSE_SECONDS)

@@ -17,6 +17,7 @@ from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.config_store import ConfigStore
 from coord._consensus.machine.records import KeyRecord
 from coord._consensus.wire.owner_names import shown
+from coord._durations import whole_wait
 from coord.errors import CoordError, ErrorKind, OutcomeUnknown, TooStale, Unavailable, with_kind
 
 if TYPE_CHECKING:
@@ -377,7 +378,7 @@ _CHECK_BEFORE_RETRY = "; check whether the request took effect before retrying"
 def timeout_error(unsent: bool, seconds: float, why: str, leader: str | None) -> CoordError:
     """Build the error that `GroupView.no_answer` returns when a retry may succeed."""
     # Transactions drop the advice after the first "; ", because it does not apply to them.
-    seconds = round(seconds, 3)
+    seconds = round(whole_wait(seconds), 3)
     # A call that does not wait fails in a known outage, and "within 0 s" would look like a wrong setting.
     failure = f"no answer within {seconds:g} s" if seconds else "no answer"
     if unsent:

@@ -29,7 +29,8 @@ from coord._consensus.paxos.operations import (
     SETTLE,
     UNSENT,
 )
-from coord._features.calls.caller import Caller
+from coord._durations import time_left
+from coord._features.calls.caller import Caller, is_last_moment
 from coord._features.config.turns import in_turn
 from coord._features.config.updating import call_update, own_copy
 from coord._features.running import lost_terms
@@ -123,19 +124,19 @@ class Register:
         """
         check_sync(fn, "update")
         timeout, loop = self._caller.await_group(timeout), self._caller.running_loop()
-        deadline = self._caller.deadline(loop, timeout)
+        deadline = self._caller.shared_deadline(loop, timeout)
         return in_turn(self._caller, "register", self.name, deadline, lambda turn: self._update(fn, default, deadline))
 
     def _update(self, fn: Callable[[Any], Updated], default: Any, deadline: float) -> Updated:
         loop, pause = self._caller.running_loop(), 0.002
         while True:
-            if (entry := self.entry(timeout=max(0.0, deadline - loop.clock()))) is None:
+            if (entry := self.entry(timeout=time_left(deadline, loop.clock()))) is None:
                 version = 0
                 value = call_update(fn, own_copy(default), self.name)
             else:
                 found, version = entry
                 value = call_update(fn, found, self.name)
-            if (left := deadline - loop.clock()) > 0:
+            if (left := time_left(deadline, loop.clock())) > 0:
                 with suppress(Conflict):
                     self._call(SET, _encoded(value), version, left, partial(self._updated, value))
                     return value
@@ -169,10 +170,10 @@ def names(caller: Caller, prefix: str, decisions: bool, timeout: float | timedel
         misuse.check_glob(prefix)
     timeout = caller.await_group(timeout)
     loop, key = caller.running_loop(), (DECISION if decisions else REGISTER) + prefix
-    deadline, after, more = caller.deadline(loop, timeout), "", True
+    deadline, after, more = caller.shared_deadline(loop, timeout), "", True
     found: list[str] = []
     while more:
-        _, _, page, more = _call(caller, key, LIST, after.encode(), 0, max(0.0, deadline - loop.clock()), tuple)
+        _, _, page, more = _call(caller, key, LIST, after.encode(), 0, time_left(deadline, loop.clock()), tuple)
         found += [name[1:] for name, has_value in page if has_value]
         after = page[-1][0] if page else ""
     return found
@@ -204,11 +205,11 @@ class Decisions:
         timeout, loop = self._caller.await_group(timeout), self._caller.running_loop()
         if ttl is not None:
             kind, encoded = SET_EXPIRING, expiring.Expiring(math.ceil(ttl * 1e9), 0, encoded).encode()
-        deadline = self._caller.deadline(loop, timeout)
+        deadline = self._caller.shared_deadline(loop, timeout)
         unknown: RegisterUnknown | None = None
         while True:
             try:
-                if found := self._request(name, kind, encoded, max(0.0, deadline - loop.clock())):
+                if found := self._request(name, kind, encoded, time_left(deadline, loop.clock())):
                     return decode_value(found)
             except RegisterUnknown as error:  # a retry is safe, because the operation is idempotent
                 unknown = RegisterUnknown(*error.args, resolve=partial(self.decide, name, value, ttl=ttl))
@@ -280,13 +281,16 @@ def _call(
             raise _unknown(caller, key, later, read)
         is_cut_short = loop.clock() >= grace_until and lost_terms.is_trapped(loop)
         if answer[0] != UNSENT or loop.clock() >= deadline or is_cut_short:
-            return _read(caller, key, answer, read)
+            break
         loop.check()
         if (left := deadline - loop.clock()) < 2 * _RETRY_SECONDS:
             # An attempt with no time left for its response would turn "no effect" into "outcome unknown".
             loop.back_off(max(0.0, left))
-            return _read(caller, key, answer, read)
+            break
         loop.back_off(_RETRY_SECONDS)
+    if answer[0] == UNSENT and timeout is not None and is_last_moment(timeout):
+        raise caller.no_answer(True, timeout)
+    return _read(caller, key, answer, read)
 
 
 def _read(caller: Caller, key: str, answer: Answered, read: Callable[[Answered], Any]) -> Any:
@@ -313,7 +317,7 @@ def _unknown(caller: Caller, key: str, later: Later, read: Callable[[Answered], 
         with suppress(Unavailable):
             if answer is not None:
                 # This completes or overwrites any write that a dead member left on a minority of the voters.
-                _call(caller, key, SETTLE, b"", ANY, max(0.0, deadline - loop.clock()), tuple)
+                _call(caller, key, SETTLE, b"", ANY, time_left(deadline, loop.clock()), tuple)
                 raise OutcomeUnknown(
                     f"The outcome of the write to {key[1:]!r} can no longer be determined. Read the current value."
                 )

@@ -14,7 +14,7 @@ from typing import Any, Protocol, TypeVar
 
 from coord._client.conditions import RESPONSE_SECONDS
 from coord._client.loop import Loop
-from coord._durations import in_seconds
+from coord._durations import in_seconds, remainder
 from coord._features.calls.caller import Caller, CallerVar, caller_of
 from coord._features.calls.steps import Steps
 from coord._features.coordinator import Coordinator
@@ -129,7 +129,7 @@ class Bridge:
 
         def run() -> T:
             queued = clock() - started_at
-            return call() if queued < _QUEUED_SECONDS else function(timeout=max(0.0, seconds - queued))
+            return call() if queued < _QUEUED_SECONDS else function(timeout=remainder(seconds - queued, seconds))
 
         return await self._on_thread(run, kind, seconds)
 
@@ -208,7 +208,7 @@ class Bridge:
 
         async def call(step: Callable[[], Any]) -> Any:
             seconds = timeout_seconds(timeout, self.caller.default_timeout)
-            left = max(0.0, started_at + seconds - clock())
+            left = remainder(started_at + seconds - clock(), seconds)
             # A string names what the step waits for, such as another process's transaction.
             names = [each for each in getattr(step, "args", ()) if type(each) is str]
             return await self.request(lambda timeout: step(), left, (*kind_of_call(step), *names))

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from datetime import timedelta
 
-from coord._features.calls.remainder import remainder
+from coord._durations import time_left
 from coord._features.config.turns import Turn
 from coord._platform.event_loops import TaskWaiter
 from coord.aio.bridge import Bridge
@@ -20,9 +20,9 @@ async def own_turn(
     """Yield the turn and the remaining timeout. The block must make the synchronous call through `Turn.run`."""
     caller, timeout = bridge.caller, await bridge.await_group(timeout)
     loop = caller.running_loop()
-    turn = Turn(caller, kind, name, caller.deadline(loop, timeout), asyncio.get_running_loop())
+    turn = Turn(caller, kind, name, caller.shared_deadline(loop, timeout), asyncio.get_running_loop())
     try:
         await bridge.run(turn.steps(TaskWaiter), timeout)
-        yield turn, remainder(turn.deadline - loop.clock(), timeout) if turn.has_waited else timeout
+        yield turn, time_left(turn.deadline, loop.clock()) if turn.has_waited else timeout
     finally:
         turn.leave()

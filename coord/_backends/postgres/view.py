@@ -13,6 +13,7 @@ from coord._client.view import HoldName, LockFacts, SessionRow, timeout_error
 from coord._client.watches import Watch
 from coord._consensus.machine.config_store import ConfigStore
 from coord._consensus.machine.records import changes_of
+from coord._durations import time_left
 from coord._features.calls import steps
 from coord._features.calls.caller import Caller
 from coord._features.calls.local_view import LocalView
@@ -99,9 +100,9 @@ class PostgresView(LocalView):
 
     def _catch_up(self, timeout: float | None) -> float:
         """Wait until the copy is up to date, and return the remaining timeout."""
-        deadline = self._caller.deadline(self._loop, timeout)
+        deadline = self._caller.shared_deadline(self._loop, timeout)
         steps.run(self._confirm(timeout, self._loop.waiter))
-        return max(0.0, deadline - self._loop.clock())
+        return time_left(deadline, self._loop.clock())
 
     def no_answer(self, unsent: bool, seconds: float) -> CoordError:
         return timeout_error(unsent, seconds, self.why_no_answer(), None)

@@ -19,27 +19,27 @@ from coord._client.proposals import EXPIRED, WITHDRAWN, Maker
 from coord._client.stop_state import StopPhase
 from coord._client.view import ConfigReader, ConsensusView, GroupView, timeout_error
 from coord._consensus.machine.commands import WINDOW
-from coord._durations import in_seconds
+from coord._durations import deadline_after, in_seconds, remainder, whole_wait
 from coord._features.calls import steps
 from coord._features.calls.config_writes import check_max_age, check_revision
-from coord._features.calls.remainder import Remainder, remainder
 from coord._features.calls.status import Status
 from coord._features.running import lost_terms
 from coord._platform import forks
 from coord._platform.clock import clock
 from coord._platform.statements import InterruptSafeCondition
 from coord._platform.threads import copy_error
-from coord._process.coordinators.lifecycle import Lifecycle
+from coord._process.coordinators.lifecycle import Lifecycle, State
 from coord._process.coordinators.serving import Serving
 from coord.errors import (
     ClosedError,
     CoordError,
+    ErrorKind,
     ForkedError,
     OutcomeUnknown,
-    PermanentError,
     QueueFull,
     Unavailable,
     Unsupported,
+    kind_of,
     not_ready,
     with_kind,
 )
@@ -255,8 +255,8 @@ class Caller:
             return True, timeout
         seconds, started_at = math.inf if timeout == -1 else self._seconds(timeout), clock()
         started = self.lifecycle.start_on_use(max(seconds, RESPONSE_SECONDS))
-        left = max(0.01, round(seconds - (clock() - started_at), 2))  # rounded for error messages
-        return started, timeout if seconds in (0, math.inf) else remainder(left, timeout)
+        left = remainder(max(0.01, seconds - (clock() - started_at)), seconds)
+        return started, timeout if seconds in (0, math.inf) else left
 
     def await_start(self, timeout: float | timedelta | None) -> float | None:
         """Like `try_start`, but return only the remaining timeout, and raise Unavailable if the start takes longer."""
@@ -363,6 +363,10 @@ class Caller:
     def deadline(self, loop: Loop, timeout: float | timedelta | None) -> float:
         return loop.clock() + self._seconds(timeout)
 
+    def shared_deadline(self, loop: Loop, timeout: float | timedelta | None) -> float:
+        """Return the deadline of a call that makes several requests. Give each request its `time_left`."""
+        return deadline_after(loop.clock(), self._seconds(timeout))
+
     def read_deadline(self, loop: Loop, timeout: float | None) -> float:
         """Return the deadline for a linearizable read.
 
@@ -372,10 +376,10 @@ class Caller:
 
     def require_time(self, timeout: float | timedelta | None) -> None:
         """Raise Unavailable if the timeout is 0, which leaves no time to wait for the outcome of a request."""
-        if self._seconds(timeout) == 0:
+        if (seconds := self._seconds(timeout)) == 0:
             self.await_start(timeout)
             self.running_loop().check()
-            raise self.no_answer(True, timeout if isinstance(timeout, Remainder) else 0.0)
+            raise self.no_answer(True, seconds)
 
     def await_session(self, deadline: float) -> None:
         """Wait until the next attempt to open the session succeeds or fails. Do nothing if it is already open.
@@ -485,18 +489,23 @@ class Caller:
         seconds = self.default_timeout if timeout is None else timeout
         if seconds > lost_terms.TRAPPED_SECONDS and lost_terms.is_trapped(self.loop):
             return self.cut_short(unsent)
-        whole = self._seconds(timeout.whole) if isinstance(timeout, Remainder) else seconds
-        error = self.view.no_answer(unsent, whole)
-        if seconds < whole / 2 and not isinstance(error, PermanentError) and self.view.is_ready():
-            # Nothing suggests that the group is at fault.
-            why = f"the call's earlier steps and waits left only {seconds:.3f} s for its last request"
-            error = timeout_error(unsent, whole, why, getattr(error, "leader", None))
-        elif timeout == 0 and isinstance(error, Unavailable) and self.view.is_ready():
-            return not_ready(_NO_TIME, error.leader)
+        error = self.view.no_answer(unsent, seconds)
+        whole = whole_wait(seconds)
+        if timeout == 0 and isinstance(error, Unavailable) and self.view.is_ready():
+            used = f"The earlier steps of the call have used its timeout of {whole:g} s. " if whole else ""
+            return not_ready(used + _NO_TIME, error.leader)
+        if is_last_moment(seconds) and self._knows_no_cause(error):
+            why = f"the call's earlier steps and waits left only {float(seconds):.3f} s for its last request"
+            error.args = timeout_error(unsent, whole, why, None).args
         refusal = None if (loop := self.loop_with_engine) is None else loop.local.own.refusal
         if refusal is not None and isinstance(error, OutcomeUnknown):
             return OutcomeUnknown(f"{error}. {refusal}", leader=error.leader)
         return error
+
+    def _knows_no_cause(self, error: CoordError) -> bool:
+        """Return whether the missing response is the only sign of a fault. A start cannot be ready before its end."""
+        is_timeout = isinstance(error, OutcomeUnknown) or kind_of(error) == ErrorKind.NO_ANSWER
+        return is_timeout and (self.lifecycle.state is State.STARTING or self.view.is_ready())
 
     def cut_short(self, unsent: bool) -> CoordError:
         """Return the exception of `no_answer` for a former leader's call that has timed out early."""
@@ -583,6 +592,11 @@ class HasCaller(Protocol):
 
     @property
     def _caller(self) -> Caller: ...
+
+
+def is_last_moment(timeout: float) -> bool:
+    """Return whether a request had so little of its call's time that even a healthy group may not have responded."""
+    return timeout < min(RESPONSE_SECONDS, whole_wait(timeout) / 2)
 
 
 def caller_of(coordinator: HasCaller | Caller) -> Caller:

@@ -28,6 +28,7 @@ from coord._client.watches import Event, Watch
 from coord._consensus.machine.commands import HANDED_OVER
 from coord._consensus.machine.history import InitialEvents
 from coord._consensus.machine.records import PUT, KeyChange, KeyRecord
+from coord._durations import time_left
 from coord._features.calls import steps
 from coord._features.calls.caller import Caller
 from coord._features.calls.looks import Look, is_long
@@ -258,9 +259,9 @@ class LocalView(ABC):
         self._loop.post(lambda: done({key: self.copy.machine.store.get(key) for key in keys}))
 
     def lock(self, name: str, timeout: float | None = None) -> LockFacts:
-        loop, deadline = self._loop, self._caller.deadline(self._loop, timeout)
+        loop, deadline = self._loop, self._caller.shared_deadline(self._loop, timeout)
         self._await_data(deadline)
-        facts: LockFacts = loop.call(lambda: queries.lock(self.copy, name), deadline - loop.clock())
+        facts: LockFacts = loop.call(lambda: queries.lock(self.copy, name), time_left(deadline, loop.clock()))
         return facts
 
     def leader_info(self, name: str) -> LeaderInfo | None:
@@ -319,18 +320,18 @@ class LocalView(ABC):
         return names
 
     def locks(self, names: Sequence[str], timeout: float | None = None) -> list[tuple[str, LockFacts]]:
-        loop, deadline = self._loop, self._caller.deadline(self._loop, timeout)
+        loop, deadline = self._loop, self._caller.shared_deadline(self._loop, timeout)
         found: list[tuple[str, LockFacts]] = loop.call(
-            lambda: [(name, queries.lock(self.copy, name)) for name in names], deadline - loop.clock()
+            lambda: [(name, queries.lock(self.copy, name)) for name in names], time_left(deadline, loop.clock())
         )
         return found
 
     # -- not part of `GroupView`
 
     def sessions(self, timeout: float) -> list[SessionRow]:
-        loop, deadline = self._loop, self._caller.deadline(self._loop, timeout)
+        loop, deadline = self._loop, self._caller.shared_deadline(self._loop, timeout)
         self._await_data(deadline)
-        rows: list[SessionRow] = loop.call(lambda: session_rows(self.copy.machine), deadline - loop.clock())
+        rows: list[SessionRow] = loop.call(lambda: session_rows(self.copy.machine), time_left(deadline, loop.clock()))
         return rows
 
 

@@ -10,6 +10,7 @@ from coord._client.view import Answered, ConsensusView, Later, timeout_error
 from coord._consensus.machine import transaction_rows
 from coord._consensus.machine.commands import HANDED_OVER
 from coord._consensus.paxos.operations import UNSENT, RegisterCall
+from coord._durations import deadline_after, time_left
 from coord._features.calls.local_view import LocalView
 from coord._features.running import lost_terms
 from coord._member import queries
@@ -52,9 +53,9 @@ class MemberView(LocalView, ConsensusView):
         return self._confirmed(lambda: queries.unfinished_transactions(self.copy, after), timeout)
 
     def _confirmed(self, read: Callable[[], T], timeout: float) -> T:
-        deadline = self._loop.clock() + timeout
+        deadline = deadline_after(self._loop.clock(), timeout)
         self._caller.confirm_reads(timeout)
-        found: T = self._loop.call(read, deadline - self._loop.clock())
+        found: T = self._loop.call(read, time_left(deadline, self._loop.clock()))
         return found
 
     def await_decision(self, id: str, deadline: float) -> bool:
@@ -87,8 +88,8 @@ class MemberView(LocalView, ConsensusView):
 
     def transfer(self, to: str | None, timeout: float | None) -> None:
         loop, replica = self._loop, self.copy
-        deadline = self._caller.deadline(loop, timeout)
-        problem = loop.call(lambda: replica.transfer(to), deadline - loop.clock())
+        deadline = self._caller.shared_deadline(loop, timeout)
+        problem = loop.call(lambda: replica.transfer(to), time_left(deadline, loop.clock()))
         if problem:
             raise Unavailable(
                 f"leadership was not handed over: {problem}. The current leader is {replica.core.leader}.",
@@ -102,10 +103,10 @@ class MemberView(LocalView, ConsensusView):
 
     def change(self, kind: str, name: str, address: str, learner: bool, force: bool, timeout: float | None) -> None:
         loop, membership_requests = self._loop, self.copy.membership_requests
-        deadline = self._caller.deadline(loop, timeout)
+        deadline = self._caller.shared_deadline(loop, timeout)
         waiter = loop.waiter()
         request = MembershipRequest(kind, name, address, learner, force, waiter.done)
-        loop.call(partial(membership_requests.begin, request), deadline - loop.clock())
+        loop.call(partial(membership_requests.begin, request), time_left(deadline, loop.clock()))
         try:
             answered = lost_terms.wait(loop, waiter, deadline - loop.clock())
         except BaseException:

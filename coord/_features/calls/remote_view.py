@@ -64,6 +64,7 @@ from coord._consensus.wire.client_messages import (
     WatchPosition,
 )
 from coord._consensus.wire.frame import may_be_same_group
+from coord._durations import time_left
 from coord._features.calls import steps
 from coord._features.calls.caller import Caller
 from coord._features.calls.diagnosis import Diagnosis
@@ -168,6 +169,8 @@ class RemoteView(ConsensusView):
         """
         loop = self._loop
         query = self._new_query(query_name, arguments, timeout, deadline, linearizable, min_index, once)
+        if deadline is not None:
+            timeout = time_left(deadline, loop.clock())
         waiter = loop.waiter()
         query.done = waiter.done
         if (answer := inline_call(loop, query, query.expires_at)) is None:
@@ -265,7 +268,7 @@ class RemoteView(ConsensusView):
 
     def query_leader(self, query_name: str, *arguments: Any, timeout: float | None = None) -> QueryResponse:
         """Send a request to the leader, to be executed at most once. The response has the status OK or REFUSED."""
-        loop, deadline = self._loop, self._caller.deadline(self._loop, timeout)
+        loop, deadline = self._loop, self._caller.shared_deadline(self._loop, timeout)
         while True:
             answer = self.query(query_name, *arguments, timeout=timeout, deadline=deadline, once=True)
             if answer.status != NOT_LEADER:
@@ -523,7 +526,7 @@ class RemoteView(ConsensusView):
         return _lock_facts(self.query("lock", name, timeout=timeout).value)
 
     def sessions(self, timeout: float) -> list[SessionRow]:
-        deadline = self._caller.deadline(self._loop, timeout)
+        deadline = self._caller.shared_deadline(self._loop, timeout)
         found: list[SessionRow] = []
         while rows := self.query("sessions", found[-1].id if found else 0, timeout=timeout, deadline=deadline).value:
             found += [SessionRow(*json.loads(row)) for row in rows]
@@ -538,7 +541,7 @@ class RemoteView(ConsensusView):
         return found
 
     def locks(self, names: Sequence[str], timeout: float | None = None) -> list[tuple[str, LockFacts]]:
-        query = partial(self.query, timeout=timeout, deadline=self._caller.deadline(self._loop, timeout))
+        query = partial(self.query, timeout=timeout, deadline=self._caller.shared_deadline(self._loop, timeout))
         answers: list[Any] = []
         while batch := names[len(answers) : len(answers) + BATCH_NAMES_MAX]:
             page = query("lock_batch", NAME_SEPARATOR.join(name.encode() for name in batch), optional=True)
@@ -702,9 +705,9 @@ class RemoteReader:
     def refresh(self, max_age: float, new_waiter: Callable[[], TaskWaiter] | None) -> steps.Steps:
         """Make the reads include every write that is older than `max_age` seconds, or raise TooStale."""
         view = self._view
-        deadline = view._caller.deadline(view._loop, self._timeout)
+        deadline = view._caller.shared_deadline(view._loop, self._timeout)
         revision = yield from view.fresh_revision(max_age, self._timeout, deadline, new_waiter)
-        self._timeout = max(0.0, deadline - view._loop.clock())
+        self._timeout = time_left(deadline, view._loop.clock())
         self._min_index = max(self._min_index, revision)
         self._is_plain = not self._min_index
 

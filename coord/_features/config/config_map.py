@@ -21,7 +21,7 @@ from coord._consensus.machine import commands
 from coord._consensus.machine.records import KeyRecord
 from coord._consensus.machine.replies import OK
 from coord._consensus.machine.values import Value, decode_value, encode_value
-from coord._durations import in_seconds
+from coord._durations import in_seconds, time_left
 from coord._features.calls.caller import Caller, CallerVar, HasCaller, caller_of
 from coord._features.calls.config_writes import (
     Entry,
@@ -32,7 +32,6 @@ from coord._features.calls.config_writes import (
     put_arguments,
     renew_arguments,
 )
-from coord._features.calls.remainder import remainder
 from coord._features.config import listings, reads
 from coord._features.config.own_keys import OWN_PREFIX, omitted_under
 from coord._features.config.retrying import suggesting_retry
@@ -356,11 +355,12 @@ class ConfigMap(MutableMapping[str, Any]):
         check_sync(fn, "update")
         self._caller.require_time(timeout)
         timeout, loop = self._await_start(timeout), self._caller.running_loop()
-        deadline = self._caller.deadline(loop, timeout)
+        deadline = self._caller.shared_deadline(loop, timeout)
         lock = UpdateLock(self._caller, key)
         try:
-            update = partial(self._update, key, fn, default, ttl, lock, timeout, deadline)
-            value = in_turn(self._caller, "key", key, deadline, update)
+            value = in_turn(
+                self._caller, "key", key, deadline, partial(self._update, key, fn, default, ttl, lock, deadline)
+            )
         except BaseException:
             lock.release()
             raise
@@ -373,15 +373,14 @@ class ConfigMap(MutableMapping[str, Any]):
         default: Any,
         ttl: float | timedelta | NoTtl | None,
         lock: UpdateLock,
-        timeout: float | None,
         deadline: float,
         turn: Turn,
     ) -> Updated:
         """Retry the update until it succeeds. After an exception, the caller must release `lock`."""
         loop = self._caller.running_loop()
-        if loop.clock() < self._contested.get(key, 0.0):
+        if is_contested := loop.clock() < self._contested.get(key, 0.0):
             self._queue_for(key, lock, deadline, turn)
-        record = self._caller.config_as_of(True, remainder(deadline - loop.clock(), timeout)).get(key)
+        record = self._caller.config_as_of(True, time_left(deadline, loop.clock())).get(key)
         while True:
             if record is not None and record.expires_at and isinstance(ttl, NoTtl):
                 raise ValueError(
@@ -391,8 +390,8 @@ class ConfigMap(MutableMapping[str, Any]):
                 )
             value = call_update(fn, own_copy(default) if record is None else decode_value(record.value), key)
             revision = ABSENT if record is None else record.revision
-            left = remainder(deadline - loop.clock(), timeout)
-            if left <= 0:
+            left = time_left(deadline, loop.clock())
+            if left <= 0 and (is_contested or turn.has_waited):
                 raise Unavailable(
                     f"Could not update {key!r} in time, because other writers kept changing it. Try again."
                 )
@@ -404,15 +403,16 @@ class ConfigMap(MutableMapping[str, Any]):
                 return value
             except Conflict:
                 # The local copy has the conflicting write, because it is never older than the last response.
-                record = self._local_record(key, timeout, deadline)
+                record = self._local_record(key, deadline)
                 if record is not None and record.revision == revision:
                     raise  # no other write came first: the key belongs to another session
             if len(self._contested) >= _CONTESTED_KEYS_MAX:
                 self._contested.clear()
+            is_contested = True
             self._contested[key] = loop.clock() + _CONTESTED_SECONDS
             if not lock.is_held:
                 self._queue_for(key, lock, deadline, turn)
-                record = self._local_record(key, timeout, deadline)
+                record = self._local_record(key, deadline)
 
     def transaction(self, *, timeout: float | timedelta | None = None) -> Transaction:
         """Start a transaction, whose changes apply atomically at one revision: `with cfg.transaction() as t: ...`."""
@@ -579,9 +579,9 @@ class ConfigMap(MutableMapping[str, Any]):
     def _await_start(self, timeout: float | timedelta | None) -> float | None:
         return self._caller.await_start(timeout) if self._is_own else self._caller.await_group(timeout)
 
-    def _local_record(self, key: str, timeout: float | None, deadline: float) -> KeyRecord | None:
-        left = max(_REREAD_SECONDS, deadline - self._caller.running_loop().clock())
-        return self._caller.config_as_of(False, remainder(left, timeout)).get(key)
+    def _local_record(self, key: str, deadline: float) -> KeyRecord | None:
+        timeout = time_left(deadline, self._caller.running_loop().clock(), at_least=_REREAD_SECONDS)
+        return self._caller.config_as_of(False, timeout).get(key)
 
     def _queue_for(self, key: str, lock: UpdateLock, deadline: float, turn: Turn) -> None:
         lock.acquire(turn, deadline)

@@ -15,10 +15,9 @@ from typing import Any, TypeVar
 from coord._client.loop import Loop
 from coord._client.moved import moved
 from coord._client.view import UNKNOWN, ConfigReader, GroupView
-from coord._durations import in_seconds
+from coord._durations import in_seconds, remainder, time_left
 from coord._features.calls.caller import Caller
 from coord._features.calls.config_writes import check_max_age
-from coord._features.calls.remainder import remainder
 from coord._features.calls.remote_view import RemoteView
 from coord._features.locks import blocks
 from coord._features.running.enclosing import is_inside_block, is_inside_work
@@ -115,9 +114,9 @@ def _attempt(
     loop = caller.running_loop()
     view = caller.view
     if not linearizable and not view.has_data():
-        deadline = caller.deadline(loop, timeout)
+        deadline = caller.shared_deadline(loop, timeout)
         view.await_data(in_seconds(timeout))
-        timeout = remainder(deadline - loop.clock(), in_seconds(timeout))
+        timeout = time_left(deadline, loop.clock())
     for asks_group in consistencies(caller, loop, subject, linearizable, max_age):
         found = look(caller.config_as_of(asks_group, timeout, max_age, min_revision))
     check_moved(view)
@@ -211,6 +210,7 @@ class Attempts:
             else:
                 # If the group seems to be up, the read may just be slow, as for a large range, and needs more time.
                 self._limit(_CHECK_SECONDS if is_down else max(3 * self.arguments["timeout"], _SLOW_SECONDS))
+            self.arguments["timeout"] = remainder(self.arguments["timeout"], caller.default_timeout)
             return
         _record_failure(caller)
         if not caller.has_started or not is_no_answer:

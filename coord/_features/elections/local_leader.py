@@ -15,6 +15,7 @@ from coord._client.view import HoldName
 from coord._consensus.machine.lock_table import HoldRecord
 from coord._consensus.storage import liveness
 from coord._consensus.wire.owner_names import shown
+from coord._durations import deadline_after, time_left
 from coord._features.calls.caller import Caller
 from coord._features.usage.arguments import check_name
 from coord._platform import process_locks
@@ -71,7 +72,7 @@ def why_not_elected(
 
     If `elsewhere` is given, it replaces the caller's own view of the group.
     """
-    deadline = loop.clock() + timeout
+    deadline = deadline_after(loop.clock(), timeout)
     name = election_lock(check_name(election, "election", ELECTION_NAME_BYTES_MAX))
     holders = caller.view.lock(name, timeout).holders if elsewhere is None else elsewhere(name, timeout)
     if not holders:
@@ -86,7 +87,7 @@ def why_not_elected(
         return f"{shown(holder.owner)} leads, and is not running on this host"
     # A partitioned host's copy of the state still names the old leader, so the group must confirm the hold.
     hold = HoldName(loop.engine.identity.cluster_id, name, holder.session, holder.request, holder.token, holder.shared)
-    if elsewhere is None and not caller.view.is_held(hold, True, max(0.0, deadline - loop.clock())):
+    if elsewhere is None and not caller.view.is_held(hold, True, time_left(deadline, loop.clock())):
         return f"{shown(holder.owner)} no longer leads"
     return ""
 

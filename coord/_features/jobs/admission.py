@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 from coord._client.remote.engine import Remote
 from coord._consensus.machine.values import encode_value
+from coord._durations import deadline_after, time_left
 from coord._features.calls.caller import Caller
 from coord._features.jobs.records import DONE, RUNNING
 from coord._features.jobs.resumption import NewLocks, awaits_survivor
@@ -101,7 +102,7 @@ class Admission:
         seconds = timeout_seconds(timeout, self._caller.default_timeout)
         if self.needs_limit and seconds == FOREVER:
             seconds = self._caller.default_timeout
-        self._deadline = self._store.clock() + seconds
+        self._deadline = deadline_after(self._store.clock(), seconds)
         while holds := (yield from self._acquire_all(waits)):
             # The session may have ended during the wait for the last lock.
             if any(state_of(hold).has_ended for hold in holds[:-1]):
@@ -162,7 +163,7 @@ class Admission:
         return Acquire(lock, -1 if self._deadline == FOREVER else self._seconds_left())
 
     def _seconds_left(self) -> float:
-        return max(0.0, self._deadline - self._store.clock())
+        return time_left(self._deadline, self._store.clock())
 
     def _is_key_handled(self) -> bool:
         """Return whether the job's lock was refused because of a run for this call's own key."""

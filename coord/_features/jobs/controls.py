@@ -10,7 +10,7 @@ from datetime import datetime, timedelta, tzinfo
 from functools import partial
 from typing import Any
 
-from coord._durations import in_seconds
+from coord._durations import deadline_after, in_seconds
 from coord._features.callables import Name
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.config.config_map import ConfigMap
@@ -86,7 +86,7 @@ def trigger_job(
     seconds = timeout_seconds(caller.await_start(timeout), caller.default_timeout)
     if (run_triggered := RUN_TRIGGERED.get(caller)) is not None:
         return run_triggered(caller, name, check_due(name, due), bool(again), seconds)
-    store.deadline = store.clock() + seconds + triggers.WITHDRAW_SECONDS
+    store.deadline = deadline_after(store.clock() + triggers.WITHDRAW_SECONDS, seconds)
     key, attempt = triggers.trigger(store, name, store.name, check_due(name, due), bool(again), seconds)
     if attempt is not None and attempt.state != DONE:
         details = attempt.error or "its worker died or lost the lock"

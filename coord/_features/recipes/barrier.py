@@ -12,6 +12,7 @@ from weakref import WeakSet
 
 from coord._consensus.machine import commands
 from coord._consensus.machine.values import decode_value, encode_value
+from coord._durations import time_left
 from coord._features.calls.caller import Caller, CallerVar, HasCaller, caller_of
 from coord._features.config.config_map import ConfigMap
 from coord._features.recipes.reconciler import Command, Reconciler, deadline_of, seconds_left
@@ -94,10 +95,10 @@ class Barrier:
     def _await_removal(self, loop: Loop, deadline: float) -> bool:
         config = self._config
         # The caller may learn of the barrier before this member does, so a plain read could miss it.
-        first = config.entry(self._key, linearizable=True, timeout=max(0.0, deadline - loop.clock()))
+        first = config.entry(self._key, linearizable=True, timeout=time_left(deadline, loop.clock()))
         while first is not None:
             with config.watch(self._key, initial=False, exact=True, timeout=seconds_left(loop, deadline)) as watch:
-                current = config.entry(self._key, timeout=max(0.0, deadline - loop.clock()))
+                current = config.entry(self._key, timeout=time_left(deadline, loop.clock()))
                 if current is None or current.created != first.created:
                     break
                 if next(watch, None) is None and deadline != math.inf:

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 from coord._client.proposals import Maker
 from coord._consensus.machine import replies
 from coord._consensus.wire.frame import may_be_same_group
+from coord._durations import time_left
 from coord._features.calls.caller import Caller
 from coord._features.calls.config_writes import outcome
 from coord._features.config.config_map import ConfigMap
@@ -189,9 +190,9 @@ class Reconciler:
 
 def deadline_of(caller: Caller, loop: Loop, timeout: float | None) -> float:
     """Return the deadline on the loop's clock, or infinity for a timeout of -1."""
-    return float("inf") if timeout == -1 else caller.deadline(loop, timeout)
+    return float("inf") if timeout == -1 else caller.shared_deadline(loop, timeout)
 
 
 def seconds_left(loop: Loop, deadline: float) -> float | None:
     """Return the seconds until `deadline`, or None if it is infinite."""
-    return None if deadline == float("inf") else min(max(0.0, deadline - loop.clock()), threading.TIMEOUT_MAX)
+    return None if deadline == float("inf") else min(time_left(deadline, loop.clock()), threading.TIMEOUT_MAX)

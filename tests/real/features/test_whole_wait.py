@@ -3,8 +3,8 @@
 import pytest
 
 import coord
+from coord._durations import remainder
 from coord._features.calls.caller import caller_of
-from coord._features.calls.remainder import remainder
 
 
 def test_an_update_that_times_out_names_its_whole_timeout(monkeypatch):

@@ -5,13 +5,13 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from datetime import timedelta
+from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 from coord._client.stop_state import StopPhase
 from coord._consensus.machine.commands import KEY_BYTES_MAX
 from coord._consensus.wire.owner_names import shown
 from coord._features.calls.caller import Caller, CallerVar, HasCaller, caller_of
-from coord._features.calls.remainder import remainder
 from coord._features.elections.stuck import check_stopping, warn_if_abort_is_late
 from coord._features.locks.lock import check_delay
 from coord._features.recipes.reconciler import seconds_left
@@ -107,12 +107,7 @@ class Shards:
         """
         caller, layout = self._caller, self._settings.layout
         timeout, loop = caller.await_start(timeout), caller.running_loop()
-        deadline = caller.deadline(loop, timeout)
-
-        def left() -> float | None:
-            seconds = seconds_left(loop, deadline)
-            return None if seconds is None else remainder(seconds, timeout)
-
+        left = partial(seconds_left, loop, caller.shared_deadline(loop, timeout))
         stored = keys.read_plan(self.name, caller.config_as_of(False, left()).range(keys.key_prefix(self.name))[1])
         items = range(layout) if isinstance(layout, int) else caller.config_as_of(False, left()).keys(layout)
         owners: dict[Any, str | None] = dict.fromkeys(items)

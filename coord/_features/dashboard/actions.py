@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from coord._consensus.machine.commands import OWNER_BYTES_MAX
+from coord._durations import deadline_after
 from coord._features.calls.caller import Caller
 from coord._features.dashboard.job_cache import JOB_CACHE
 from coord._features.elections.transfers.listing import list_elections
@@ -128,7 +129,7 @@ def perform(caller: Caller, action: Action, user: str) -> Reply:
         handover = transfer(store, lookup, action.name, action.to, _TRANSFER_SECONDS)
         return {"message": handover.describe(), "state": {"leader": handover.leader}}
     store = CoordinatorStore(caller)
-    store.deadline = store.clock() + _SECONDS
+    store.deadline = deadline_after(store.clock(), _SECONDS)
     job = list_jobs(store, action.name).get(action.name)
     # Inside `coord.testing.in_memory`, a schedule is not stored before its first run.
     if job is None and action.name not in SCHEDULE_NAMES.get(caller):
@@ -189,7 +190,7 @@ def _run(request: _Request) -> Reply:
         if (run_in_memory := RUN_TRIGGERED.get(caller)) is not None and is_declared:
             has_run = run_in_memory(caller, action.job, due, action.again, _SECONDS).outcome != DONE
         else:
-            store.deadline = store.clock() + _SECONDS + triggers.WITHDRAW_SECONDS
+            store.deadline = deadline_after(store.clock() + triggers.WITHDRAW_SECONDS, _SECONDS)
             attempt = triggers.trigger(store, action.job, user, due, action.again, _SECONDS)[1]
             if attempt is not None and attempt.state != DONE:
                 cause = attempt.error or "it was interrupted"

@@ -31,6 +31,7 @@ from functools import partial
 from typing import Protocol
 
 from coord._client.loop import Loop
+from coord._durations import deadline_after, time_left
 from coord._logs.logs import Log
 from coord._logs.warn_once import WarnOnce
 from coord._platform import forks
@@ -313,12 +314,12 @@ class Lifecycle:
 
     def _between_lifetimes(self, timeout: float, act: Callable[[float], None]) -> None:
         """Wait for any start or stop in progress, then call `act` with the rest of `timeout`. Excludes other starts."""
-        deadline = clock() + timeout
+        deadline = deadline_after(clock(), timeout)
 
         def act_after_stops() -> None:
             if not self._stop_ended.wait_for(lambda: not self._stops or self._is_inside_start, deadline - clock()):
                 raise Unavailable(f"Another call is still stopping {self.name!r} after {timeout:g} s. Retry later.")
-            act(round(max(0.0, deadline - clock()), 2))  # rounded for error messages
+            act(time_left(deadline, clock()))
 
         lock = self._locks.setdefault("start", new_rlock())
         if not wait_in_slices(partial(call_locked, lock, act_after_stops), max(0.0, timeout)):

@@ -12,6 +12,7 @@ import pytest
 
 import coord
 import coord.aio
+import coord.testing
 from coord._features.calls.caller import caller_of
 from coord._features.calls.revocation import revoke
 from coord._features.locks import several
@@ -52,6 +53,18 @@ def test_each_lock_gets_the_rest_of_one_timeout(here, monkeypatch):
         pytest.fail("the block ran")
     assert timeouts == [120, 60]
     wait_until_free(here, "a", "b")
+
+
+def test_the_timeout_runs_in_the_virtual_time_of_the_test_kit():
+    with coord.testing.Group(virtual=True) as group:
+        first, second = group.followers()
+        early, _ = [first.lock(name).acquire() for name in "ab"]
+        started = group.now
+        group.after(6, early.release)
+        with pytest.raises(coord.LockTimeout, match="'b'"), second.locks("b", "a", timeout=10):
+            pytest.fail("the block ran")
+        assert 10 <= group.now - started < 11
+        assert first.lock("a").acquire(blocking=False)
 
 
 @pytest.mark.parametrize("lost", "ab")

@@ -5,7 +5,7 @@ import io
 import os
 from pathlib import Path
 from types import SimpleNamespace
-from unittest import mock
+from unittest import TestCase, mock
 
 import django
 import pytest
@@ -85,14 +85,33 @@ def a_transaction_whose_connection_was_closed_keeps_no_lock():
         assert not plugin.here.lock("closed").locked()
 
 
+def a_lock_is_kept_without_the_private_marker_of_test_cases():
+    missing = mock.patch("coord.contrib.django._atomic.is_in_test_case", side_effect=coord.ConfigurationError)
+    with transaction.atomic(), missing:
+        with plugin.here.lock("unmarked"):
+            pass
+        assert plugin.here.lock("unmarked").locked()
+
+
+def a_lock_is_released_with_a_warning_without_the_list_of_commit_callbacks():
+    with transaction.atomic(), TestCase().assertLogs("coord.django"), mock.patch.dict(vars(connections["default"])):
+        del connection.run_on_commit
+        with plugin.here.lock("unlisted"):
+            pass
+        assert not plugin.here.lock("unlisted").locked()
+
+
 def a_task_that_outlives_its_view_can_use_locks_and_jobs():
     """The task's context refers to the view's thread, to which asgiref can no longer send calls."""
     job = plugin.async_here.once("late", key="1")(check_health)
 
     async def task():
-        async with plugin.async_here.lock("late"):
-            pass
-        await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
+        loop, tasks = asyncio.get_running_loop(), []
+        create_task = loop.create_task
+        with mock.patch.object(loop, "create_task", lambda coroutine: tasks.append(create_task(coroutine))):
+            async with plugin.async_here.lock("late"):
+                pass
+        await asyncio.gather(*tasks)  # the check for an open transaction
         return await job()
 
     failing = mock.Mock(return_value=mock.AsyncMock(side_effect=RuntimeError("CurrentThreadExecutor already quit")))
@@ -108,4 +127,6 @@ a_project_without_the_admin_redirects_to_its_login_url()
 a_failed_command_restores_the_variables()
 a_preloading_master_keeps_only_the_connection_of_an_open_transaction()
 a_transaction_whose_connection_was_closed_keeps_no_lock()
+a_lock_is_kept_without_the_private_marker_of_test_cases()
 a_task_that_outlives_its_view_can_use_locks_and_jobs()
+a_lock_is_released_with_a_warning_without_the_list_of_commit_callbacks()  # last, because it warns only once

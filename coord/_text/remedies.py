@@ -90,6 +90,8 @@ ETCD_SPACE = (
     "Delete unneeded keys with `etcdctl del`, then run `etcdctl compact REVISION`, `etcdctl defrag` and "
     "`etcdctl alarm disarm`."
 )
+#: OpenSSL's codes for a certificate that no trusted issuer has signed.
+_UNKNOWN_ISSUER = 2, 7, 18, 19, 20, 21
 
 _ALL = [START_NODE, _FOREIGN_SCHEMA, ETCD_LOGIN, ETCD_PERMISSION, ETCD_SPACE]
 _ALL += [*_FILES.values(), *_SQLSTATES.values(), *_REFUSED_LOGINS.values(), *_FAILED_LOGINS.values()]
@@ -146,6 +148,11 @@ def for_refused_login(failure: str) -> str:
 
 def for_etcd_alarms(alarms: str) -> str:
     return ETCD_SPACE if "NOSPACE" in alarms else ""
+
+
+def for_certificate(verify_code: int | None) -> str:
+    """Return the remedy for a certificate of etcd that OpenSSL has rejected with this code."""
+    return "Set ca= to the certificate of its issuer." if verify_code in _UNKNOWN_ISSUER else ""
 
 
 def sentences(*parts: str) -> str:

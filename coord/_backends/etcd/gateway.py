@@ -412,7 +412,9 @@ class Gateway:
             self._drop(connection)
             reraise_interrupt(error)
             if isinstance(error, ssl.SSLCertVerificationError) and not self.cluster_id and self.all_failed:
-                raise AuthenticationError(f"etcd's certificate is not trusted: {error}. Check ca=.") from error
+                failure = f"etcd's certificate is not trusted: {error}."
+                remedy = remedies.for_certificate(getattr(error, "verify_code", None))
+                raise AuthenticationError(remedies.sentences(failure, remedy)) from error
             if isinstance(error, _BROKEN):
                 self._unreachable_at[server] = clock()
                 raise Unavailable(str(error.__cause__ or error)) from error

@@ -9,9 +9,11 @@ import pytest
 
 import coord
 from coord._backends.control.operations import OPERATIONS
+from coord._consensus.security.keys import generate
 from real.cli.deployments import Group, Servers
 from support.command_line import error_line, output
 from support.node_group import STEADY
+from support.ports import free_addresses
 from support.waiting import until
 
 
@@ -68,3 +70,18 @@ def test_a_failed_batch_reports_the_keys_that_are_gone(create, monkeypatch):
         broken.setattr(coord.Transaction, "delete", refuse_last)
         assert "deleted 128 of 130 keys" in error_line(5, "delete", "--prefix", "cache/", *group.flags)
     assert "deleted 2 keys" in output("delete", "--prefix", "cache/", *group.flags)
+
+
+def test_a_client_needs_permissions_only_for_the_prefix(tmp_path):
+    allowed, address = tmp_path / "allowed", next(free_addresses())
+    allowed.touch(0o600)
+    client = f"client * {generate(tmp_path / 'client')} read=cache/ write=cache/ read=flags/"
+    allowed.write_text(f"member a {generate(tmp_path / 'a')}\n{client}")
+    member = {"bind": address, "peers": {"a": address}, "keys": coord.Keys.load(tmp_path / "a", allowed)}
+    flags = "--endpoints", address, "--key", str(tmp_path / "client"), "--allowed", str(allowed)
+    with coord.Node("a", **member, data_dir=None, options=STEADY, registry=None) as node:
+        fill(node, ["cache/a", "flags/a", "secret/a"])
+        assert "deleted 1 key" in output("delete", "--prefix", "cache/", *flags)
+        for prefix in ("flags/", "secret/"):
+            assert "permission" in error_line(1, "delete", "--prefix", prefix, *flags)
+        assert node.config.keys() == ["flags/a", "secret/a"]

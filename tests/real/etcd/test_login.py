@@ -66,7 +66,7 @@ def test_tls_with_certificates_on_both_sides(tmp_path):
             config["k"] = 1
             assert next(watch).value == 1
         bare = etcd.address.partition("?")[0]
-        with pytest.raises(coord.AuthenticationError, match="not trusted.*Set ca="):
+        with pytest.raises(coord.AuthenticationError, match=r"not trusted.*Set ca="):
             etcd.connect(bare)
         with pytest.raises(coord.Unavailable):
             etcd.connect(f"{bare}?ca={cert}", timeout=0.5)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import threading
 from contextlib import suppress
 from functools import partial
@@ -11,6 +12,7 @@ import pytest
 
 import coord
 import coord.aio
+import coord.contrib.asgi
 import coord.testing
 from coord._features.calls.caller import caller_of
 from coord._features.elections.transfers.listing import list_elections
@@ -21,6 +23,9 @@ from support.waiting import MAX_WAIT, until
 
 COVERS = (coord.Leadership, coord.Shard)
 FORMS = ["on_leader", "on_elected", "run", "lead", "leader_only", "shards"]
+#: For tests that leave a lock-delay behind, which would hold up the later tests of `on_leader`.
+NAMED_FORMS = [pytest.param(form, marks=[pytest.mark.slow] if form == "shards" else []) for form in FORMS[1:]]
+_numbers = itertools.count()
 #: Longer than any test waits, so a cancellation must have another cause.
 LONG = 10 * MAX_WAIT
 
@@ -30,6 +35,7 @@ class Work:
 
     def __init__(self, sync, form, cancel_after, before_step=None):
         self.here = coord.aio.Coordinator(sync)
+        self.name = "leader" if form == "on_leader" else f"last-step-{next(_numbers)}"
         self.started, self.signalled, self.may_finish, self.ended = (asyncio.Event() for _ in range(4))
         self.outcome = None
         self.task = None
@@ -42,11 +48,11 @@ class Work:
         if form == "on_leader":
             assert here.on_leader(cancel_after=cancel_after)(self.work) == self.work
         elif form == "shards":
-            shards = here.shards("leader", count=1, cancel_after=cancel_after)
+            shards = here.shards(self.name, count=1, cancel_after=cancel_after)
             shards.on_assigned(self.work)
             self.resign = shards.close
         else:
-            election = here.election("leader", cancel_after=0 if form == "leader_only" else cancel_after)
+            election = here.election(self.name, cancel_after=0 if form == "leader_only" else cancel_after)
             self.resign = election.resign
             if form == "on_elected":
                 election.on_elected(self.work)
@@ -62,14 +68,15 @@ class Work:
             return await self.work(leadership)
 
     async def _call(self, cancel_after):
-        call = self.here.leader_only("leader", cancel_after=cancel_after)(self.work)
+        call = self.here.leader_only(self.name, cancel_after=cancel_after)(self.work)
         while (result := await call()) is None:
             await asyncio.sleep(0.01)
         return result
 
     async def work(self, leadership):
         if self.started.is_set():
-            await asyncio.Event().wait()  # a later term
+            await leadership.wait_stopping()  # a later term
+            return None
         self.leadership = leadership
         self.started.set()
         try:
@@ -90,7 +97,7 @@ class Work:
         return "result" if self.task else None
 
     async def close(self):
-        await self.here.stop(0 if self.task is None and self.leadership.lost.is_set() else MAX_WAIT)
+        await self.here.stop(MAX_WAIT)
         if self.task:
             self.task.cancel()
             with suppress(asyncio.CancelledError, coord.CoordError):
@@ -101,11 +108,11 @@ def run(main):
     asyncio.run(asyncio.wait_for(main(), 2 * MAX_WAIT))
 
 
-def transfer_from(sync, other):
+def transfer_to(other, name):
     caller = caller_of(other)
     lookup = partial(list_elections, caller, timeout=MAX_WAIT)
-    until(lambda: len(lookup("leader")[0]["candidates"]) > 0, "a second candidate")
-    return transfer(CoordinatorStore(caller), lookup, "leader", None, MAX_WAIT).transferred
+    until(lambda: len(lookup(name)[0]["candidates"]) > 0, "a second candidate")
+    return transfer(CoordinatorStore(caller), lookup, name, None, MAX_WAIT).transferred
 
 
 def endings():
@@ -121,18 +128,18 @@ def finish_step(leader, other, form, ending):
         await work.started.wait()
         seen = []
         if form == "shards":
-            rival = other.shards("leader", count=1)
+            rival = other.shards(work.name, count=1)
             start = partial(
                 rival.on_assigned, lambda shard: seen.append(other.config.get("step")) or shard.stopping.wait()
             )
         else:
-            rival = other.election("leader")
+            rival = other.election(work.name)
             rival.on_elected(lambda: seen.append(other.config.get("step")))
             start = rival.volunteer
         if form != "shards":
             start()
         if ending == "transfer":
-            end = asyncio.create_task(asyncio.to_thread(transfer_from, leader, other))
+            end = asyncio.create_task(asyncio.to_thread(transfer_to, other, work.name))
         else:
             end = asyncio.create_task(work.here.stop(MAX_WAIT) if ending == "stop" else work.resign())
         await work.signalled.wait()
@@ -172,6 +179,29 @@ def test_the_test_kit_waits_for_the_step():
         finish_step(group["a"], group["b"], "on_elected", "resignation")
 
 
+def test_an_asgi_shutdown_waits_for_the_step(tmp_path):
+    async def app(scope, receive, send):
+        for answer in ("lifespan.startup.complete", "lifespan.shutdown.complete"):
+            await receive()
+            await send({"type": answer})
+
+    async def main():
+        work = Work(coord.from_env(data_dir=tmp_path, options=STEADY, registry=None, serve=True), "on_leader", LONG)
+        received, sent = asyncio.Queue(), asyncio.Queue()
+        middleware = coord.contrib.asgi.Middleware(app, here=work.here)
+        lifespan = asyncio.create_task(middleware({"type": "lifespan"}, received.get, sent.put))
+        received.put_nowait({"type": "lifespan.startup"})
+        await work.started.wait()
+        received.put_nowait({"type": "lifespan.shutdown"})
+        await work.signalled.wait()
+        await work.here.config.put("other", 1)  # leaves time for a wrong cancellation
+        work.may_finish.set()
+        await lifespan
+        assert work.outcome == "finished"
+
+    run(main)
+
+
 @pytest.mark.only_on("aio")
 @pytest.mark.parametrize("form", FORMS)
 def test_a_step_that_takes_too_long_is_cancelled(connect, form):
@@ -190,25 +220,25 @@ def test_a_step_that_takes_too_long_is_cancelled(connect, form):
     run(main)
 
 
-@pytest.mark.new_group
 @pytest.mark.only_on("aio")
-@pytest.mark.parametrize("form", FORMS)
-def test_the_end_of_the_grace_period_cancels_the_step(connect, form):
+@pytest.mark.parametrize("form", NAMED_FORMS)
+def test_the_end_of_the_grace_period_cancels_the_step(connect, expire, form):
     async def main():
         work = Work(leader, form, LONG)
         await work.started.wait()
+        session = leader.session.id
         await work.here.stop(0.05)
         await work.ended.wait()
         assert work.outcome == "cancelled"
+        expire(session)  # the stop has left it open
         await work.close()
 
     leader = connect("first")
     run(main)
 
 
-@pytest.mark.new_group
 @pytest.mark.only_on("aio")
-@pytest.mark.parametrize("form", FORMS)
+@pytest.mark.parametrize("form", NAMED_FORMS)
 @pytest.mark.parametrize("moment", ["before the step", "during the step"])
 def test_a_loss_cancels_immediately(connect, lose_session, form, moment):
     async def main():

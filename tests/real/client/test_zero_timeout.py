@@ -116,6 +116,7 @@ def attempts(here: coord.Coordinator) -> Calls:
     return {
         "Lock.acquire": here.lock("acquire").acquire,
         "Coordinator.lock": partial(block, partial(here.lock, "with")),
+        "Coordinator.locks": partial(block, partial(here.locks, "first", "second")),
         "Coordinator.locked": lambda timeout: here.locked("locked", timeout=timeout)(lambda: True)(),
         "Coordinator.once": lambda timeout: here.once("job", key="k", on_busy="wait", timeout=timeout)(lambda: True)(),
         "Election.lead": partial(block, here.election("election").lead),
@@ -278,6 +279,7 @@ SEPARATE = {
     *("Barrier.wait", "DoubleBarrier.enter", "DoubleBarrier.leave", "FenceGuard.sqlite"),
     *("Coordinator.start", "Coordinator.stop"),
     *("open", "connect"),
+    "Leadership.wait_stopping",  # it sends no request, and `conformance/test_last_step.py` covers it
     "ScheduleSet.trigger",  # like Job.trigger
     "Job.trigger",  # exempt: it waits for a run in a worker, and not only for the group
 }

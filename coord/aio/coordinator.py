@@ -639,7 +639,7 @@ class Coordinator:
     def on_leader(self, *, cancel_after: float | timedelta) -> Callable[[Hook], Hook]: ...
 
     @guesses.usage("@here.on_leader", takes_function=True)
-    def on_leader(self, fn: Any = None, *, cancel_after: float | timedelta | None = None) -> Any:
+    def on_leader(self, fn: Hook | None = None, *, cancel_after: float | timedelta | None = None) -> Any:
         """Campaign in the election named "leader", and call `fn(leadership)` each time this process is elected.
 
         Use it as `@here.on_leader` or `@here.on_leader(cancel_after=5)`. A coroutine function is cancelled that many

@@ -95,6 +95,7 @@ RAISING = {
 REPORTING = {
     "Barrier.wait": (lambda here, t: here.barrier("b").wait(timeout=t), False),
     "Coordinator.lock": (lambda here, t: entered(here.lock("l", timeout=t)), coord.LockTimeout),
+    "Coordinator.locks": (lambda here, t: entered(here.locks("l", "m", timeout=t)), coord.LockTimeout),
     "Coordinator.locked": (lambda here, t: here.locked("l", timeout=t)(lambda: 1)(), coord.LockTimeout),
     "Coordinator.wait": (lambda here, t: here.wait(timeout=t), False),
     "Coordinator.wait_ready": (lambda here, t: here.wait_ready(timeout=t), False),
@@ -106,7 +107,7 @@ CALLS = {**{name: (call, coord.Unavailable) for name, call in RAISING.items()}, 
 #: These timeouts limit something else, such as a start, a stop, or the wait for a job's lock or for an event.
 OTHER_TIMEOUTS = {
     *("open", "connect", "Coordinator.start", "Coordinator.stop", "Coordinator.once", "Coordinator.transaction"),
-    *("ConfigMap.watch", "Watch", "RegisterUnknown.resolve", "FenceGuard.sqlite"),
+    *("ConfigMap.watch", "Watch", "RegisterUnknown.resolve", "FenceGuard.sqlite", "Leadership.wait_stopping"),
     *("Lock", "Transaction", "DistributedTransaction", "ThreePhaseTransaction"),
 }
 

@@ -48,6 +48,7 @@ put db/url postgres://10.0.0.5/orders
     "metrics": "",
     "locks": "reports/nightly\nwriting page 0\nwriting page 1\nwriting page 2\n",
     "lock-details": "True\n",
+    "failover": "True\n",
     "health-checks": "",
     "options": "",
     "registers": "worker-1\nworker-1\n1 10\n0 True\n",

@@ -8,7 +8,7 @@ from docutils import nodes
 from sphinx.application import Sphinx
 
 #: The front page repeats most of the README.
-NOT_SEARCHED = {"README", "docs/reference/changes"}
+NOT_SEARCHED = {"README"}
 
 
 def full_name(section: nodes.section) -> str | None:

@@ -1,6 +1,6 @@
 """Defines a group's key layout in etcd, the encoding of values, and the meaning of lease ids.
 
-Programs in other languages depend on this format, which is documented in docs/advanced/etcd.md.
+Programs in other languages depend on this format, which is documented in docs/internals/etcd-backend.md.
 """
 
 from __future__ import annotations

@@ -37,7 +37,7 @@ class HostileServed(Served):
             "leader_changes": counters.leader_changes,
             "term": self._node.status().term,
             "lag": counters.loop_lag_max,
-            # The prefixes are those that docs/advanced/permissions.md uses for these metrics.
+            # The prefixes are those that docs/internals/design.md uses for these metrics.
             "refused": {
                 **{f"T {reason}": count for reason, count in counters.transport_dropped.items()},
                 **{f"M {reason}": count for reason, count in counters.frames_dropped.items()},

@@ -10,11 +10,9 @@ from docutils import nodes
 from sphinx.application import Sphinx
 
 #: The front page has the README's introduction, and then these sections.
-README_SECTIONS = ("Getting started", "Limits")
+README_SECTIONS = ("Getting started", "A web worker", "Limits")
 #: The first list of pages. The README replaces the text above it, and the sidebar always shows this list.
 FIRST_LIST = "Required reading"
-#: These pages only link to the place of their text, so the index omits them.
-MOVED = {"docs/advanced/bootstrapping", "docs/reference/changes"}
 REDIRECT = """\
 <!doctype html>
 <meta charset="utf-8">
@@ -59,7 +57,7 @@ def compose_front_page(app: Sphinx, page: str, source: list[str]) -> None:
 def allow_unlisted_page(app: Sphinx, doctree: nodes.document) -> None:
     """Exempt the pages that are outside the user's navigation. Sphinx warns about any other unlisted page."""
     page = app.env.docname
-    if page in MOVED or page.startswith("docs/internals/") or not page.startswith("docs/"):
+    if page.startswith("docs/internals/") or not page.startswith("docs/"):
         app.env.metadata[page]["orphan"] = True
 
 

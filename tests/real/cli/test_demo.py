@@ -19,14 +19,13 @@ from coord.cli.demo.command import demo
 from coord.cli.demo.journal import Reader, Writer
 from coord.cli.demo.processes import Workers, worker_environment
 from coord.cli.demo.story import LIMIT_SECONDS, Story
-from real.cli.examples import examples, matches_page
+from real.cli.examples import matches_page
 from real.cli.terminal import CTRL_C, StartTerminal
 from support.command_line import Process, environment
 from support.exposition import fetch
-from support.pages import ROOT
 from support.waiting import until
 
-#: The expected output, which the README quotes in part.
+#: The expected output.
 TRANSCRIPT = Path(__file__).with_name("demo_output.txt").read_text(encoding="utf-8")
 #: Shortens the pauses that let a viewer follow the demo. Its steps stay the same.
 SHORT_PAUSES = """
@@ -85,11 +84,6 @@ def test_a_complete_run_that_ignores_the_environment(workdir: Path, tmp_path: Pa
     assert re.search(r"(.) is elected leader", after)[1] != killed
     assert int(re.search(r"has the lock with token (\d+)", after)[1]) > int(token)
     assert f"restarted {killed}" in after
-
-
-def test_the_readme_quotes_the_expected_output() -> None:
-    quoted = dict(examples((ROOT / "README.md").read_text(encoding="utf-8")))["coord demo"]
-    assert set(quoted.splitlines()) - {"..."} <= set(TRANSCRIPT.splitlines())
 
 
 def test_workers_inherit_no_setting(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

@@ -29,6 +29,7 @@ for path in /*; do
 done
 touch "$0/.dockerenv"
 mkdir "$0/readme-app"
+cp app.py "$0/readme-app"
 ip link set lo up
 exec chroot "$0" sh -c 'cd /readme-app && exec "$@"' sh "$@"
 """
@@ -143,14 +144,16 @@ def test_the_readmes_example_runs_in_a_docker_container_without_a_volume(harness
     if reason := why_no_namespaces():
         pytest.skip(reason)
     monkeypatch.delenv("DYNO")
-    host = harness.host("a", PYTHONUNBUFFERED=1, **SERVICE)
-    script, root = host.directory / "app.py", host.directory / "root"
-    script.write_text(blocks((ROOT / "README.md").read_text(encoding="utf-8"))[0])
+    pytest.importorskip("flask")
+    pytest.importorskip("gunicorn")
+    host = harness.host("a", XDG_RUNTIME_DIR="/readme-app", **SERVICE)
+    root = host.directory / "root"
+    (host.directory / "app.py").write_text(blocks((ROOT / "README.md").read_text(encoding="utf-8"))[0])
     root.mkdir()
-    program = host.start(script, prefix=("unshare", "--mount", "--net", "sh", "-ec", DOCKER, str(root)))
-    until(lambda: not program.is_running or "report for" in program.output, "the first report")
+    container = ("unshare", "--mount", "--net", "sh", "-ec", DOCKER, str(root))
+    program = host.start("-m", "gunicorn", "app:app", "--workers", "3", prefix=container)
+    until(lambda: not program.is_running or "polls for orders" in program.output, "the leader's loop")
     assert program.is_running
-    until(lambda: "this worker is the leader" in program.output, "the election")
     assert "on Docker, and data_dir /readme-app/shared is not a persistent volume" in program.errors
 
 

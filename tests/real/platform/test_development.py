@@ -12,7 +12,6 @@ from pathlib import Path
 
 import pytest
 
-from support import pages
 from support.checkout import ROOT
 from support.consoles import Console, run
 from support.ports import free_port
@@ -22,7 +21,20 @@ pytestmark = [pytest.mark.ported, pytest.mark.slow]
 
 IS_WINE = sys.platform == "win32" and hasattr(ctypes.WinDLL("ntdll"), "wine_get_version")
 COORD = ("-m", "coord")
-README = pages.blocks((ROOT / "README.md").read_text(encoding="utf-8"))[0]
+SCRIPT = """
+from contextlib import suppress
+import coord
+here = coord.from_env(data_dir="shared", metrics=9464)
+@here.on_leader
+def lead(leadership):
+    print("this worker is the leader")
+@here.schedule("report", 2)
+def send_report(due):
+    with here.lock("reports"):
+        print("report for", due, "goes to", here.config.get("reports/recipient", "everyone"))
+with suppress(KeyboardInterrupt):
+    here.wait()
+"""
 RAN = r"worker (\d+) ran the job"
 JOBS = """
 import os, coord
@@ -93,8 +105,8 @@ def reload_and_stop(server: Console, source: Path) -> None:
     server.wait()
 
 
-def test_the_readme_program_survives_a_kill_and_ends_on_ctrl_c(project: Path) -> None:
-    program = README.replace("9464", str(free_port()))
+def test_a_script_survives_a_kill_and_ends_on_ctrl_c(project: Path) -> None:
+    program = SCRIPT.replace("9464", str(free_port()))
     with Console(project, "-c", program) as first:
         first.expect("is the leader")
         with Console(project, "-c", program.replace("here.wait()", "print('attached'); here.wait()")) as second:

@@ -61,7 +61,7 @@ REPORT = ("reports/last",)
 ALERTS = ("sends the alerts",)
 BIND = " --bind unix:http"
 PROGRAMS = {
-    "readme": script(README, prints=("goes to everyone",)),
+    "readme": Program({"app.py": README}, "gunicorn app:app --workers 3" + BIND, prints=("polls for orders",)),
     "tutorial": script(WORKER, prints=("wrote invoice",), status=143),
     "elections": script(
         LEADER.replace("here.wait()", f"{SECOND_LOOP}here.wait()"), writes=("poller", "refunds/poller")

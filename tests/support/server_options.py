@@ -47,18 +47,18 @@ _REASONS = {
 _PAGES = ("frameworks", "deployment", "integrations", "processes", "fixed-machines")
 
 
-def _command(page: str, program: str) -> list[str]:
-    """Return the arguments of the page's command that starts `program`."""
+def _command(page: str, program: str, having: str) -> list[str]:
+    """Return the arguments of the page's only command that starts `program` and contains `having`."""
     lines = "".join(blocks(read(page), "sh")).replace("\\\n", " ").splitlines()
-    (line,) = (line for line in lines if line.startswith(f"{program} "))
+    (line,) = (line for line in lines if line.startswith(f"{program} ") and having in line)
     return shlex.split(line, comments=True)[1:]
 
 
-def printed(page: str, program: str, *, without: tuple[str, ...] = ()) -> str:
+def printed(page: str, program: str, *, having: str = "", without: tuple[str, ...] = ()) -> str:
     """Return the options of the page's command for `program`, except those that a test sets itself."""
     kept = []
     is_kept = False
-    for word in _command(page, program):
+    for word in _command(page, program, having):
         if word.startswith("-"):
             is_kept = word not in _OWN and word not in without
         if is_kept:
@@ -129,10 +129,13 @@ def check_start(server: str, arguments: list[str], variables: Mapping[str, str],
 
 
 _UWSGI = f"real.contrib.run_uwsgi --processes 2 --http-socket {{socket}} --binary-path {shlex.quote(sys.executable)}"
+_OPTIONAL = ("--lazy-apps", "--touch-chain-reload")
+#: The hook that distinguishes the recommended command from the alternative on the same page.
+STOP_HOOK = "gracefully_kill_them_all"
 #: uWSGI with all recommended options. Its working directory gets the file that triggers a reload.
-UWSGI_RECOMMENDED = f"{_UWSGI} {printed('integrations', 'uwsgi')}"
+UWSGI_RECOMMENDED = f"{_UWSGI} {printed('integrations', 'uwsgi', having=STOP_HOOK)}"
 #: uWSGI without the options that the manual calls optional.
-UWSGI = f"{_UWSGI} {printed('integrations', 'uwsgi', without=('--lazy-apps', '--touch-chain-reload'))}"
+UWSGI = f"{_UWSGI} {printed('integrations', 'uwsgi', having=STOP_HOOK, without=_OPTIONAL)}"
 UVICORN_OPTIONS = shlex.split(printed("frameworks", "uvicorn"))
 UVICORN = f"uvicorn --uds {{socket}} {shlex.join(UVICORN_OPTIONS)}"
 #: The options of the manual's gunicorn command, which preloads the application.

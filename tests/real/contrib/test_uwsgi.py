@@ -17,7 +17,7 @@ import pytest
 from coord._process import uwsgi
 from real.contrib.serving.setups import during_a_run, events, prepare, roles
 from support.server import Server
-from support.server_options import UWSGI, checked, printed
+from support.server_options import STOP_HOOK, UWSGI, checked, printed
 from support.slow import slow
 from support.waiting import MAX_WAIT, until
 
@@ -74,7 +74,7 @@ def test_a_watch_keeps_the_master_connected_and_is_reported(directory: Path) -> 
 
 BARE = "--master --enable-threads --need-app"
 #: The manual's options for a supervisor that signals all processes.
-FOR_ALL_PROCESSES = printed("processes", "uwsgi")
+FOR_ALL_PROCESSES = printed("integrations", "uwsgi", having="--exit-on-reload")
 WARNING = "uWSGI has no option for a graceful stop"
 
 
@@ -179,7 +179,7 @@ def test_work_finishes_if_uwsgi_skips_the_exit_of_python(directory: Path, option
     if "gevent" in options:
         pytest.importorskip("gevent")
     (directory / "shop.py").write_text(OWN_EXIT)
-    recommended = printed("integrations", "uwsgi")
+    recommended = printed("integrations", "uwsgi", having=STOP_HOOK)
     with ThreadPoolExecutor() as pool, serving(directory, f"{recommended} {options}", "shop") as server:
         await_periodic_tasks(server)
         during_a_run(server, terminate)
@@ -223,7 +223,7 @@ def test_one_worker_warns_about_a_missing_stop_hook(directory: Path, options: st
 @pytest.mark.parametrize(
     "options",
     [
-        pytest.param(printed("integrations", "uwsgi"), id="manual"),
+        pytest.param(printed("integrations", "uwsgi", having=STOP_HOOK), id="manual"),
         *(
             pytest.param(f"{BARE} {option}", marks=pytest.mark.slow, id=option)
             for option in ("--ini stop.ini", "--master-fifo fifo")

@@ -212,17 +212,15 @@ def test_one_beat_sends_and_another_takes_over(host, here):
 def test_the_handler_returns_503_after_the_majority_is_lost(harness):
     pytest.importorskip("flask")
     hosts = harness.deploy("three_hosts")
-    (hosts[0].directory / "coordination.py").write_text(snippet("integrations", "# coordination.py"))
     others = [host.start("-c", OPENING + "here.wait()", forked=True) for host in hosts[1:]]
-    web = hosts[0].start("-c", snippet("integrations", "@app.errorhandler") + CONSOLE)
+    web = hosts[0].start("-c", snippet("frameworks", "@app.errorhandler") + CONSOLE)
     assert web.read() == "ready"
-    until(lambda: web.ask("app.test_client().get('/flags').status_code") == "200", "the group starts")
+    status = "app.test_client().post('/charge/ada').status_code"
+    until(lambda: web.ask(status) == "200", "the group starts")
     for other in others:
         other.kill()
-    until(lambda: web.ask("app.test_client().get('/flags').status_code") != "200", "the request fails")
-    assert (
-        web.ask("(reply := app.test_client().get('/flags')).status_code, reply.headers['Retry-After']") == "(503, '5')"
-    )
+    until(lambda: web.ask(status) != "200", "the request fails")
+    assert web.ask(status) == "503"
 
 
 def documented_mount(start, *, has_prefix):

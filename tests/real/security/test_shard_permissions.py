@@ -1,4 +1,4 @@
-"""The permissions that docs/guides/shards.md lists for shards are sufficient."""
+"""The permissions that docs/advanced/permissions.md lists for shards are sufficient."""
 
 from __future__ import annotations
 

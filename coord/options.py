@@ -89,11 +89,10 @@ class Options:
     #: Seconds between the leader's heartbeats. Default: 0.15. A lower value sends more messages, but does not detect
     #: failures sooner, because that depends on `election_timeout`.
     heartbeat: _Seconds = _default(0.15)
-    #: The range of seconds that a follower waits without hearing from the leader before it starts an election. Default:
-    #: (1.5, 3.0). Each timeout is chosen at random from this range, and must be at least 5 heartbeats. Lower values
-    #: speed up failover, but pauses on a busy host may then depose a healthy leader. A leader whose process is stopped
-    #: is distinguished from a busy one, and is replaced after a third of the minimum. Use the same value on all
-    #: members.
+    #: The range of seconds that a follower waits for the Raft leader before it campaigns. Default: (1.5, 3.0). Each
+    #: timeout is random, and must be at least 5 heartbeats. Lower values replace a Raft leader sooner, but may depose a
+    #: busy one. A paused one is replaced after a third of the minimum. Use the same value on all members. To fail over
+    #: locks and elections sooner, lower `session_ttl`.
     election_timeout: _SecondsRange = _default((1.5, 3.0))
     #: Seconds after which an unresponsive process loses its locks, leaderships and ephemeral keys. Default: 10.
     #: Maximum: 300. For a member, it must be at least twice the maximum `election_timeout`, so that a leader change
@@ -119,8 +118,8 @@ class Options:
 
     # Leader preference.
 
-    #: Members with a higher priority are preferred as leader. Default: 0. A member with a negative priority votes, but
-    #: leads only if it has entries that the others lack, and only until another member has caught up.
+    #: Members with a higher priority are preferred as Raft leader. Default: 0. A member with a negative priority votes,
+    #: but leads only while it has entries that the others lack. For your elections, use `election(priority=)`.
     priority: int = 0
 
     # Replicated state. The leader's limits apply to the whole group. The exceptions are `max_registers`,

@@ -22,7 +22,8 @@ from support.waiting import LONG_WAIT, MAX_WAIT, until
 
 (UNIT,) = blocks(PAGE, "ini")
 (BALANCER,) = blocks(PAGE, "text")
-VARIABLES, TRANSFER = blocks(PAGE, "sh")
+(VARIABLES,) = blocks(PAGE, "sh")
+TRANSFER = inline("daemon", "coord election transfer")
 #: The guide links to these commands, and gives its own names and directory for them.
 (ADD,) = (
     block.replace(" b ", " web-2 ").replace(" c ", " witness ").replace("/var/lib/orders", "/var/lib/alerts")

@@ -146,7 +146,8 @@ def test_a_daemon_exits_after_one_term(start):
 
 
 def test_a_daemons_schedule_follows_the_active_host(start):
-    schedule = snippet("daemon", "def send_digest", {'"0 8 * * *"': "1"})
+    changes = {'"0 3 * * *"': "1", '"leader"': '"alerts"', '"running on the active host"': '"digest", flush=True'}
+    schedule = snippet("leader-recipes", "def cleanup", changes) + inline("leader-recipes", "here.start()")
     active, standby = start_daemons(start, PROGRAM.replace("election.run(", f"{schedule}\nelection.run("))
     runs = active.output.count("digest")
     until(lambda: active.output.count("digest") >= runs + 3, "the active host runs the job")

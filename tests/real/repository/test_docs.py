@@ -47,7 +47,6 @@ put db/url postgres://10.0.0.5/orders
     "once": "",
     "metrics": "",
     "locks": "reports/nightly\nwriting page 0\nwriting page 1\nwriting page 2\n",
-    "lock-details": "True\n",
     "failover": "True\n",
     "health-checks": "",
     "options": "",

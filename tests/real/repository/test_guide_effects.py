@@ -214,9 +214,12 @@ def test_the_locks_of_all_customers_share_one_series(host):
 @pytest.mark.slow
 def test_the_order_of_the_decorators_locks_the_route(console):
     pytest.importorskip("flask")
-    (code,) = (block for block in blocks(read("lock-details"), "text") if "def pay" in block)
-    body = 'return {"is_locked": here.lock("payments").locked()}'
-    worker = console(f"import flask\n{OPENING}app = flask.Flask('shop')\n{code.replace('...', body)}")
+    code = """\
+@app.post("/payments")
+@here.locked("payments")
+def pay(): return {"is_locked": here.lock("payments").locked()}
+"""
+    worker = console(f"import flask\n{OPENING}app = flask.Flask('shop')\n{code}")
     assert worker.ask("app.test_client().post('/payments').json") == "{'is_locked': True}"
 
 
@@ -224,7 +227,7 @@ def test_the_order_of_the_decorators_locks_the_route(console):
 def test_a_released_hold_cannot_write(here, start, flags):
     holder = start(OPENING + snippet("locks", "change.require(hold)", {"change.put(": "input('held\\n'); change.put("}))
     assert holder.read() == "held"
-    line = inline("lock-details", "coord lock release").replace("NAME", "reports/nightly")
+    line = inline("failover", "coord lock release").replace("NAME", "reports/nightly")
     output(*line.split()[1:], *flags, "-d", "shared")
     # The hold of a revoked lock ends immediately, and that of an ended session only after its TTL.
     with nullcontext() if flags else here.lock("reports/nightly", timeout=LONG_WAIT):
@@ -290,7 +293,7 @@ def test_work_that_renews_keeps_a_lock_beyond_its_ttl(here, console):
 
 
 def test_a_cached_lock_is_reused_until_another_process_needs_it(here, console):
-    lock = f"here.lock('report', {inline('lock-details', 'cached=')})"
+    lock = f"here.lock('report', {inline('guarantees', 'cached=')})"
     worker = console(f"{OPENING}def token():\n    with {lock} as hold:\n        return hold.token\n")
     # Every grant by the group has a new token.
     until(lambda: worker.ask("token() == token()") == "True", "an acquire does not involve the group")

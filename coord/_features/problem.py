@@ -9,7 +9,7 @@ from dataclasses import dataclass
 class Problem:
     """Something in the group that needs attention, as listed by `health().problems()` and `coord status`."""
 
-    #: One of the kinds in docs/operations/problems.md, such as "failing" or "member down".
+    #: One of the kinds in docs/operations/troubleshooting.md, such as "failing" or "member down".
     kind: str
     #: The job, election, lock, member or group that has the problem.
     name: str

@@ -49,7 +49,7 @@ README = blocks((ROOT / "README.md").read_text(encoding="utf-8"))[0]
 (WORKER,) = blocks(read("tutorial"))
 LEADER, SECOND_LOOP, *_ = blocks(read("elections"))
 (NIGHTLY,) = blocks(read("schedules"))
-(WEBHOOKS,) = blocks(read("operating-jobs"))
+*_, WEBHOOKS = blocks(read("operating-jobs"))
 # A lock during the start makes an outage harder to survive, so the programs that can have one do.
 FASTAPI = deployment.MIGRATING_FASTAPI
 WSGI = deployment.MIGRATING_WSGI

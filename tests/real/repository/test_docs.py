@@ -92,6 +92,8 @@ def test_the_code_of_a_page_prints_the_expected_output(page: str, workdir: Path)
     code = [block for block in blocks(read(page)) if "from pydantic" not in block]
     if page == "locks":  # contrib/test_django_plugin.py runs the examples that need a project
         code = [block for block in code if "from shop." not in block]
+    if page == "operating-jobs":  # test_application_recipes.py runs the mounts, which need an application
+        code = [block for block in code if "flags/" not in block]
     if page == "elections":  # test_guide_effects.py runs the async loop, which needs another coordinator
         code = [block for block in code if "async def" not in block]
     if page == "config-details":  # its examples continue the guide's first example

@@ -229,7 +229,7 @@ def documented_mount(start, *, has_prefix):
         line = inline("operating-jobs", start)
         prefix = inline("operating-jobs", "settings=")
         return line.replace("admin_name)", f"admin_name, {prefix})") if has_prefix else line
-    (line,) = re.findall(rf"{re.escape(start)}.*flags/.*\)", "".join(blocks(read("frameworks"))))
+    (line,) = re.findall(rf"{re.escape(start)}.*flags/.*\)", "".join(blocks(read("operating-jobs"))))
     return line if has_prefix else re.sub(r', (settings="flags/"|{"settings": "flags/"})', "", line)
 
 
@@ -336,7 +336,7 @@ def test_djangos_permission_allows_editing_settings_but_not_operating_jobs(here,
     pytest.importorskip("django")
     web = console(DJANGO_SITE.replace("MOUNT", documented_mount('path("coord"', has_prefix=True)) + EDITOR)
     web.ask("client.force_login(user := User.objects.create_user('ada'))")
-    app, name = inline("operating-jobs", "coord_contrib.").split(".")
+    app, name = inline("operating-jobs", "coord_contrib.edit").split(".")
     permission = f"Permission.objects.get(content_type__app_label={app!r}, codename={name!r})"
     check_editor(here, web, f"user.user_permissions.add({permission})")
     assert web.ask("get('/coord/jobs.json').status_code") == "200"

@@ -242,7 +242,7 @@ def test_a_run_that_may_be_waiting_for_its_turn_is_not_overdue(period, late, kin
 
 
 def test_the_manual_lists_each_kind_once():
-    tables = (ROOT / "docs/operations/problems.md").read_text(encoding="utf-8").partition("\n## ")[2]
+    tables = (ROOT / "docs/operations/troubleshooting.md").read_text(encoding="utf-8").partition("\n## ")[2]
     assert sorted(re.findall(r"^\| `(.*?)` \|", tables, re.MULTILINE)) == sorted(KINDS)
 
 

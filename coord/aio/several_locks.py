@@ -5,9 +5,9 @@ from __future__ import annotations
 from contextlib import suppress
 from types import FrameType, TracebackType
 
-from coord._features.locks.closing import release_late
 from coord._features.locks.hold import Hold
 from coord._features.locks.hold_state import state_of
+from coord._features.locks.left_calls import release_late
 from coord._features.locks.several import ROLLBACK_SECONDS, DirectBlock, Progress, Releases, Request
 from coord._features.usage import guesses
 from coord._platform.event_loops import Interruption

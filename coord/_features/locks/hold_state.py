@@ -253,11 +253,11 @@ class HoldState:
     def leave_to_calls(self) -> bool:
         """End the hold for the application, but keep the lock until `release_after_calls`.
 
-        Returns False, and does nothing, if the hold is lost, overdue or released.
+        Returns False, and does nothing, if the hold is lost, overdue, released or already left to calls.
         """
         if not self.stopping.is_set and self.end_as(Phase.RELEASED):
             self.ask_to_stop()
-        elif self.phase is not Phase.KEPT:
+        elif self.phase is not Phase.KEPT or self._is_left_to_calls:
             return False
         self._is_left_to_calls = True
         return True

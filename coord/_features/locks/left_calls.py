@@ -13,13 +13,17 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any
 
-from coord._features.locks.hold_state import HoldState
+from coord._features.calls.caller import CallerVar
+from coord._features.locks.hold import Hold
+from coord._features.locks.hold_state import HoldState, state_of
 
 #: Seconds between two checks of the hold during a wait for its calls.
 _POLL_SECONDS = 0.05
 
 #: The call that each thread is running.
 _running: dict[int, ExecutorCall] = {}
+#: The holds whose async blocks have ended, but have left executor calls running. A stop waits for them.
+LATE_HOLDS: CallerVar[set[Hold]] = CallerVar(set, per_lifetime=True)
 
 
 class ExecutorCall:
@@ -68,6 +72,12 @@ class LeftCalls:
             if self not in call.owners:  # `exempt_this_thread` has just run
                 self.discard(call)
 
+    def take_over(self, other: LeftCalls) -> None:
+        """Add the running calls of a block that has ended."""
+        for call in other.calls.copy():
+            call.owners.append(self)
+            self.add(call)
+
     def discard(self, call: ExecutorCall, future: object = None) -> None:
         self.calls.pop(call, None)
         self._check_end()
@@ -113,6 +123,25 @@ class LeftCalls:
         if not self.calls:
             with suppress(IndexError):
                 self._at_end.pop()()
+
+
+def release_late(hold: Hold, left: LeftCalls) -> bool:
+    """Keep the lock of an ending block until the calls in `left` have returned, and return whether it is kept.
+
+    Call this before the block is unregistered, because a stop may close the session from then on.
+    """
+    state = state_of(hold)
+    if not left.calls or not state.leave_to_calls():
+        return False
+    late_holds = LATE_HOLDS.get(state.caller)
+    late_holds.add(hold)
+
+    def release() -> None:
+        state.release_after_calls()
+        late_holds.discard(hold)
+
+    left.then(release)
+    return True
 
 
 def exempt_this_thread(is_ending: Callable[[HoldState], bool]) -> None:

@@ -52,6 +52,7 @@ from coord._records.names import ELECTION, LOCK_PREFIXES, NameKind, parse_lock
 from coord.errors import (
     AlreadyHeld,
     ConfigurationError,
+    LockLost,
     LockTimeout,
     NotHeld,
     Unavailable,
@@ -575,7 +576,10 @@ class Acquisition:
         """Enter the caller's own hold again. Raises LockLost if it is not valid. Never blocks, and sends nothing."""
         state = state_of(owned.hold)
         if not state.is_held():
-            raise why_not_held(owned.hold)
+            raise LockLost(
+                f"{why_not_held(owned.hold)}. To get a new hold on a re-entrant lock, this task or thread must first "
+                "leave its blocks, and call release() once for each acquire()."
+            )
         state.user = state.user or self._user  # a stop must wait for a call of `acquire` that outlasts its block
         self._enter(owned)
 

@@ -15,7 +15,6 @@ import threading
 from collections.abc import Callable, Generator
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
 from typing import Any, Protocol
 from weakref import WeakKeyDictionary
 
@@ -23,7 +22,7 @@ from coord._features.calls.caller import Caller, CallerVar, caller_of
 from coord._features.calls.steps import Steps, run
 from coord._features.locks.hold import Hold, await_lease
 from coord._features.locks.hold_state import Phase, request_of, state_of
-from coord._features.locks.left_calls import LeftCalls
+from coord._features.locks.left_calls import LeftCalls, release_late
 from coord._logs.logs import Log
 from coord._platform.owners import current_owner
 from coord.errors import CoordError, LockLost, OutcomeUnknown
@@ -108,6 +107,8 @@ class Entry:
         was_open = retained.entries.pop(self, False)
         if not retained.entries:
             retained.disown()
+            if was_open and retained.left is not None and release_late(self.hold, retained.left):
+                return True
         if (is_needed := retained.is_needed()) and was_open:
             self.on_outlived(self.hold)
         return is_needed
@@ -118,6 +119,8 @@ class Retained:
 
     #: The thread whose transaction has kept the hold.
     thread: threading.Thread | None = None
+    #: The executor calls that inner blocks have left running. They keep the lock after the last entry.
+    left: LeftCalls | None = None
     #: The item of `_OWNED` that lists, or has listed, the hold.
     _owned: tuple[dict[_Place, Retained], _Place] | None = None
 
@@ -125,7 +128,7 @@ class Retained:
         self.hold = hold
         #: The open entries, oldest first.
         self.entries: dict[Entry, bool] = {}
-        self.keepers: set[Keeper | LeftCalls] = set()
+        self.keepers: set[Keeper] = set()
         state_of(hold).uses = self
 
     @property
@@ -175,10 +178,10 @@ class Retained:
 
     def keep_for(self, left: LeftCalls) -> None:
         """Keep the hold until the executor calls of an inner block, which has ended, have returned."""
-        self.keepers.add(left)
-        left.then(partial(self.drop, left))
+        self.left = self.left or LeftCalls(state_of(self.hold))
+        self.left.take_over(left)
 
-    def drop(self, keeper: Keeper | LeftCalls) -> None:
+    def drop(self, keeper: Keeper) -> None:
         """Remove a keeper, and release the hold in the background unless it is still needed."""
         self.keepers.discard(keeper)
         if self.is_needed():

@@ -9,6 +9,7 @@ import pytest
 
 import coord
 import coord.aio
+from coord._features.calls.caller import caller_of
 from real.conformance.holds import in_thread
 from real.contrib.green_libraries import available
 from support.server import run
@@ -123,9 +124,33 @@ def test_the_lock_outlasts_an_executor_call_of_a_cancelled_inner_block(here, out
             await inner()
         assert hold.held() and not hold.stopping.is_set()
         await (lock.__aexit__(None, None, None) if outer_is_block else lock.release())
+        assert hold.stopping.is_set() and not hold.held(), "the call must learn that it should return"
         assert await lock.acquire(blocking=False) is None
         may_return.set()
         assert await lock.acquire(timeout=MAX_WAIT)
+
+    asyncio.run(main())
+
+
+def test_a_stop_waits_for_an_executor_call_of_a_cancelled_inner_block(here):
+    lock, signalled = here.lock("a", reentrant=True), caller_of(here.sync).loop.stop_state.signalled
+    holders = []
+
+    def work(task):
+        task.get_loop().call_soon_threadsafe(task.cancel)
+        signalled.wait(MAX_WAIT)
+        for _ in range(20):  # leaves time for a stop that does not wait
+            here.sync.config.put("step", 1)
+        holders.extend(here.sync.lock("a").describe().holders)
+
+    async def main():
+        await lock.acquire()
+        with pytest.raises(asyncio.CancelledError):
+            async with lock:
+                await asyncio.to_thread(work, asyncio.current_task())
+        await lock.release()
+        await here.stop(MAX_WAIT)
+        assert holders
 
     asyncio.run(main())
 

@@ -74,7 +74,7 @@ def test_entering_a_reentrant_lock_does_not_renew_its_ttl(group: Group) -> None:
         with here.lock("lock", reentrant=True, ttl=ttl):
             assert hold.remaining() < 2
     group.run(2)
-    with pytest.raises(coord.LockLost, match="ttl ran out"):
+    with pytest.raises(coord.LockLost, match=r"ttl ran out.*release\(\) once for each acquire"):
         here.lock("lock", reentrant=True).acquire()
 
 

@@ -1,4 +1,4 @@
-"""A worker with a leader hook, a locked function, a watched flag and metrics. Run several in the same directory."""
+"""A worker with a leader hook, a locked function, a schedule, a watched flag and metrics. Run several together."""
 
 import logging
 import time
@@ -28,6 +28,11 @@ def write_invoice(hold):
         change.require(hold)  # rejects the write of a worker that has lost the lock
         change.put("invoices/last", number)
     log.info("wrote invoice %d", number)
+
+
+@here.schedule("report", 10)
+def report():
+    log.info("reports %d invoices", here.config.get("invoices/last", 0))
 
 
 def flag_changed(event):

@@ -17,11 +17,9 @@ from support.pages import blocks, inline, read
     FLASK,
     TASKS,
     SCRIPT,
-    FASTAPI_DASHBOARD,
-    FLASK_DASHBOARD,
-    DJANGO_DASHBOARD,
 ) = blocks(read("frameworks"))
-_, UVICORN, GUNICORN = blocks(read("frameworks"), "sh")
+FASTAPI_DASHBOARD, FLASK_DASHBOARD, DJANGO_DASHBOARD = blocks(read("operating-jobs"))[:3]
+*_, UVICORN, GUNICORN = blocks(read("frameworks"), "sh")
 WORKER, LOCAL_COMMANDS = blocks(read("deployment").replace("/var/lib/shop/coord", "shared"), "sh")
 FACTORY_WORKER = inline("deployment", "coord worker shop:")
 

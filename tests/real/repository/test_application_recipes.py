@@ -13,7 +13,7 @@ from real.health.hosts import get
 from real.repository import deployment_commands as printed
 from real.repository.guide_programs import DJANGO_SITE, OPENING, console, here, host, snippet, start, write_coordination  # noqa: F401
 from support.command_line import parsed, run
-from support.pages import ROOT, blocks, inline, read
+from support.pages import ROOT, blocks, inline
 from support.ports import free_port
 from support.waiting import until
 
@@ -158,5 +158,6 @@ def test_a_daemons_schedule_follows_the_active_host(start):
 
 def test_the_commands_of_the_example_applications_match_their_files():
     files = (Path("fastapi_app/main.py"), Path("django_app/manage.py"))
-    for block, path in zip(blocks(read("example-apps"), "sh"), files, strict=True):
+    readme = (ROOT / "examples/README.md").read_text(encoding="utf-8")
+    for block, path in zip(blocks(readme, "sh"), files, strict=True):
         assert block.strip() in (ROOT / "examples" / path).read_text(encoding="utf-8")

@@ -37,12 +37,11 @@ PRINTS = {
 postgres://10.0.0.5/orders 30 True
 ['db/pool', 'db/url']
 {'min': 2, 'max': 10}
-{'db/pool': {'min': 2, 'max': 10}, 'db/url': 'postgres://10.0.0.5/orders'}
 1
-True False
 put db/url postgres://10.0.0.5/orders
+put db/pool {'min': 2, 'max': 10}
 """,
-    "config-details": "changed meanwhile: postgres://10.0.0.6/orders\nidle\n",
+    "config-details": "True False\nchanged meanwhile: postgres://10.0.0.6/orders\nidle\n",
     "elections": "",
     "once": "",
     "metrics": "",

@@ -330,7 +330,7 @@ def test_the_command_turns_the_flag_on_for_sync_and_async_workers(console):
 def test_a_transaction_with_a_conflict_changes_nothing(here, start):
     here.config["feature/checkout"] = False
     here.config["db/pool"] = 1
-    worker = start(OPENING + snippet("config-map", "require_revision"))
+    worker = start(OPENING + snippet("config-details", "require_revision"))
     worker.wait(code=1)
     assert "Conflict" in worker.errors
     assert (here.config["feature/checkout"], here.config["db/pool"]) == (False, 1)
@@ -356,7 +356,7 @@ def test_only_the_key_with_a_ttl_outlives_its_process(here, start):
     worker.wait()
     until(lambda: "import/progress" not in here.config and not party.members(), "the process's keys are deleted")
     assert here.config["maintenance"] is True
-    start(OPENING + snippet("config-map", "ttl=60", {"ttl=60": "ttl=0.5"})).wait()
+    start(OPENING + snippet("config-details", "ephemeral=True", {"ttl=60": "ttl=0.5"})).wait()
     until(lambda: "maintenance" not in here.config, "the key expires")
 
 
@@ -401,7 +401,7 @@ def test_the_watch_command_prints_the_history_and_then_waits(host, here):
 @pytest.mark.slow
 def test_a_watch_that_starts_during_an_outage_opens_later(harness):
     first, *others = harness.deploy("three_hosts", PYTHONUNBUFFERED=1)
-    watch = inline("config-map", 'config.watch("flags/"')
+    watch = inline("config-details", 'config.watch("flags/"')
     worker = start_console(first, f"{OPENING}fn = lambda event: print(event.key)\n{watch}\n")
     for other in others:
         other.start("-c", f"{OPENING}config['flags/a'] = 1\nhere.wait()", forked=True)

@@ -30,8 +30,9 @@ from support.waiting import LONG_WAIT, until
 EXAMPLE = "examples/quickstart"
 TUTORIAL = read("tutorial")
 COMMANDS = blocks(TUTORIAL, "sh")
-INSTALL, ACTIVATE, START, STATUS, LIST_CANDIDATES, PAUSE, RESUME, KILL, START_MACHINE, MACHINE_STATUS = COMMANDS
-DASHBOARD, MACHINE_DASHBOARD = re.findall(r"<(http://.+?)>", TUTORIAL)
+INSTALL, ACTIVATE, START, STATUS, LIST_CANDIDATES, PAUSE, RESUME, KILL = COMMANDS
+*_, START_MACHINE, MACHINE_STATUS = blocks(read("fixed-machines"), "sh")
+DASHBOARD, MACHINE_DASHBOARD = re.findall(r"<(http://.+?)>", TUTORIAL + read("fixed-machines"))
 FIRST_OUTPUT, FLAG_OUTPUT, METRICS_OUTPUT = blocks(TUTORIAL, "text")
 START_PROMETHEUS, COUNT_LEADERS, COUNT_CHANGES, EXPORT_DASHBOARD = blocks(read("prometheus"), "sh")
 PORTS = ("9464", "9095", "7401", "7402", "7403", "9471", "9472", "9473")
@@ -206,6 +207,7 @@ def test_prometheus_sees_a_failover_on_one_machine(reader: Reader) -> None:
     check_the_lock_blocks_both_workers(reader)
     check_invoices_are_unique(workers)
 
+    until(lambda: any(worker.shows("reports 1 invoices") for worker in workers), "a worker runs the schedule")
     check_the_rules_are_evaluated(reader)
     reader.run(EXPORT_DASHBOARD)
     assert json.loads((reader.directory / "coord-dashboard.json").read_text())["panels"]

@@ -13,7 +13,7 @@ from coord._features.jobs.listing import list_jobs
 from coord._features.jobs.store import CoordinatorStore
 from coord._member.replica import member_of
 from coord._records.schedule_summary import ScheduleSummary
-from coord._reporting.facts import Facts
+from coord._reporting.facts import Facts, facts_in, report_fields
 from coord._reporting.job_status import JobStatus
 from coord._reporting.monitor import ProblemMonitor
 from coord._reporting.problems import find_problems, find_unchecked
@@ -161,8 +161,10 @@ def test_too_many_job_names_are_a_problem():
         jobs = [node.once(f"job-{number}", lock_per_key=True)(lambda key: None) for number in range(17)]
         refused = [is_refused(job, "a") for job in jobs]
         assert refused == [False] * 16 + [True]
-        (problem,) = find_problems(quota_facts(node))
+        report = report_fields(quota_facts(node))
+    (problem,) = find_problems(facts_in(report))
     assert problem.text.startswith("The quota for job names is full: 16 of 16.")
+    assert report["scarce_quotas"] == [], "0.10.0 would report a full config map"
 
 
 def test_a_job_that_deletes_its_old_periods_is_not_a_problem():

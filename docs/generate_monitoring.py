@@ -74,7 +74,7 @@ def with_placeholders(template: str) -> str:
 def alert_row(alert: Alert) -> list[str]:
     condition = f"{with_placeholders(alert.summary)} {alert.details}".strip()
     if alert.needs_raft_leader:
-        condition += " The alert does not fire while the group has no Raft leader or cannot commit."
+        condition += " The alert does not fire while the group has no Raft leader, or a full disk stops its writes."
     advice = re.sub(r"docs/(\w+/([\w-]+)\.md)", r"[\2](../\1)", alert.advice)
     return [f"`{alert.name}`", alert.wait, alert.severity, condition, advice]
 

@@ -197,6 +197,12 @@ SCENARIOS = {
         | {of("coord_raft_failure_tolerance", "a"): steady(-1)},
         "CoordDiskFull",
     ),
+    "election on a single host with a stalled disk": (
+        CASES["CoordElectionNoLeader"]
+        | all_of("coord_raft_quorum_size", steady(1))
+        | {of("coord_raft_failure_tolerance", "a"): steady(-1)},
+        "CoordElectionNoLeader",
+    ),
     "schedule ran, and a client's copy is stale": (schedule(rising(60), 50, ["client"]), None),
     "schedule's run was interrupted, which a client cannot see": (
         schedule(rising(60), nodes=MEMBERS),

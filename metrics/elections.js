@@ -13,7 +13,7 @@ function transferForm(election) {
   if (!data.session?.actions || election.name.startsWith("shards:") || !(isPossible || result)) return null;
   const candidates = [...new Set(election.queue.map(candidate => candidate.owner))].sort(NAMES.compare);
   return h("div", {"data-key": "transfer"},
-    h("form", {class: "actions", "data-election": election.name},
+    h("form", {class: "actions", "data-election": election.name, "data-token": state.token},
       h("select", {name: "to", "aria-label": `Next leader of ${election.name}`},
         h("option", {value: ""}, "any candidate"),
         candidates.map(owner => h("option", {value: owner, "data-key": owner}, owner))),
@@ -23,11 +23,11 @@ function transferForm(election) {
 
 async function transferElection(button) {
   if (button.getAttribute("aria-disabled") === "true") return;
-  const name = button.form.dataset.election;
+  const {election: name, token} = button.form.dataset;
   const to = button.form.elements.to.value || null;
   transfers.set(name, PENDING);
   render();
-  transfers.set(name, await sendAction({action: "transfer", name, to}));
+  transfers.set(name, await sendAction({action: "transfer", name, to, token}));
   render();
   refresh();
 }

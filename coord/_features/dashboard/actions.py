@@ -55,6 +55,8 @@ class Action(NamedTuple):
     run: str | None = None
     #: The start of the pause to end, as a Unix timestamp.
     since: float | None = None
+    #: The token of the leadership to transfer. JavaScript would round it as a number.
+    token: str | None = None
 
     @property
     def job(self) -> str:
@@ -73,7 +75,7 @@ def parse_action(body: bytes) -> Action:
     except (ValueError, TypeError, AttributeError, RecursionError):
         raise ValueError(
             'The body is invalid. Send a JSON object with "action" and "name". Only "reason", "duration", "again", '
-            '"item", "due", "run", "since" and "to" may be added.'
+            '"item", "due", "run", "since", "token" and "to" may be added.'
         ) from None
     if action.action not in (known := [*_ACTIONS, _TRANSFER]):
         raise ValueError(f"The action {action.action!r:.50} is unknown. Send one of: {', '.join(known)}.")
@@ -95,6 +97,8 @@ def parse_action(body: bytes) -> Action:
         raise ValueError('Only "cancel" accepts "run".')
     if action.since is not None and (action.action != "resume" or type(action.since) not in (int, float)):
         raise ValueError('Only "resume" accepts "since", which must be a number.')
+    if action.token is not None and not (is_transfer and isinstance(action.token, str)):
+        raise ValueError('Only "transfer" accepts "token", which must be a string.')
     check_duration("duration", action.duration)
     reason = action.reason
     if (
@@ -126,7 +130,7 @@ def perform(caller: Caller, action: Action, user: str) -> Reply:
     if action.action == _TRANSFER:
         store = CoordinatorStore(caller, timeout=_SECONDS)
         lookup = partial(list_elections, caller, timeout=_SECONDS)
-        handover = transfer(store, lookup, action.name, action.to, _TRANSFER_SECONDS)
+        handover = transfer(store, lookup, action.name, action.to, _TRANSFER_SECONDS, action.token)
         return {"message": handover.describe(), "state": {"leader": handover.leader}}
     store = CoordinatorStore(caller)
     store.deadline = deadline_after(store.clock(), _SECONDS)

@@ -132,6 +132,20 @@ def test_the_pause_of_another_operator_stays(page, here):
     assert page.fact("Reason") == "fraud"
 
 
+def test_a_transfer_does_not_depose_the_successor_of_the_leader_that_is_shown(page, here):
+    elections = [here.election("beat") for _ in range(3)]
+    for election in elections:
+        election.volunteer()
+        until(lambda: elections[0].is_leader)
+    page.until(lambda: page.texts("#elections form button"))
+    with between_polls(page):
+        elections[0].resign()
+        successor = until(lambda: next((one for one in elections[1:] if one.is_leader), None))
+        page.click("#elections form button")
+        assert "has changed in the meantime" in result(page, "elections")
+    assert successor.is_leader
+
+
 def test_a_result_lasts_as_long_as_its_state(page, here, monkeypatch):
     monkeypatch.setattr(actions, "_TRANSFER_SECONDS", MAX_WAIT)
     run_job(here, "payroll", "1", ago=60, took=1)

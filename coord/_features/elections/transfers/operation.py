@@ -48,7 +48,9 @@ class Handover(NamedTuple):
         return f"{self.leader} already leads election {self.name!r}."
 
 
-def transfer(store: JobStore, lookup: Lookup, name: str, to: str | None, seconds: float) -> Handover:
+def transfer(
+    store: JobStore, lookup: Lookup, name: str, to: str | None, seconds: float, token: str | None = None
+) -> Handover:
     """Move the leadership to the process or host `to`, or to any other candidate. Blocks until the successor leads.
 
     Raises NoAnswer, OutcomeUnknown if the transfer is still in progress after `seconds`, or another CoordError.
@@ -62,6 +64,10 @@ def transfer(store: JobStore, lookup: Lookup, name: str, to: str | None, seconds
     previous = shown(leader["owner"])
     if to is not None and _matches(leader["owner"], to):
         return Handover(name, previous, previous, transferred=False)
+    if token not in (None, str(leader["token"])):  # the caller means the leadership with that token
+        raise CoordError(
+            f"The leader of election {name!r} has changed in the meantime, and is now {previous}. Nothing was changed."
+        )
     chosen = _choose(election, leader, to)
     key = transfer_key(name, leader["token"])
     _request(store, key, name, Transfer(REQUESTED, chosen["owner"], chosen["request"], math.ceil(seconds)))

@@ -273,8 +273,8 @@ def test_fenced_resources(tmp_path):
 
 #: Objects that coord creates, and methods that only compare their argument.
 EXEMPT = re.compile(
-    r"(Conflict|Entry|Event|Health|HeuristicMixed|Hold|JobRun|Reconciler|Leader|LockInfo|Member|Moved|StaleToken"
-    r"|Status|Watch|Work|Keys\.\w+|Permissions\.\w+|Transactions\.resolve)\("
+    r"(Conflict|Entry|Event|Health|HeuristicMixed|Hold|JobRun|Reconciler|Leader|LockInfo|Member|Moved|Problem"
+    r"|StaleToken|Status|Watch|Work|Keys\.\w+|Permissions\.\w+|Transactions\.resolve)\("
 )
 
 

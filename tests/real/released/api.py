@@ -41,6 +41,7 @@ from support.waiting import LONG_WAIT, MAX_WAIT
 RECORD = Path(__file__).resolve().parent / "stored/api.json"
 #: The recorded names that have been removed since. Each needs an upgrade step in the changelog.
 REMOVED = ["coord.SessionExpired", "coord.contrib.asgi.lifespan", "coord.contrib.asgi.with_lifespan"]
+REMOVED += ["coord.Hold.__init__: parameter before_release"]  # only coord creates holds
 #: The reference shows each public name of these packages with its package.
 PACKAGES = ["coord", "coord.aio", "coord.testing"]
 MODULES = [
@@ -103,11 +104,11 @@ ACTIONS = [
     {"action": "pause", "duration": 60, "reason": "test"},
     {"action": "resume"},
     {"action": "run", "again": True},
-    {"action": "cancel"},
+    {"action": "cancel", "run": "ended"},
     {"action": "transfer", "to": "nobody"},
     {"action": "run", "due": "2026-01-01T00:00:00+00:00"},
     {"action": "run", "name": "set", "item": "item"},
-    {"action": "cancel", "name": "set", "item": "item"},
+    {"action": "cancel", "name": "set", "item": "item", "run": "ended"},
 ]
 #: The special methods that programs use.
 SPECIAL = re.compile("__(init|a?enter|call|(get|set|del)item|a?iter|a?next|len|contains|iadd|isub)__")

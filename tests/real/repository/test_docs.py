@@ -516,7 +516,7 @@ def test_keys_are_made_and_used_as_written(
 
 
 def test_the_reasons_for_refusals_are_counted() -> None:
-    text = read("permissions")
+    text = read("design")
     known = {"T": REASONS, "M": frames.REASONS, "C": SHED}
     named = re.findall(r"\b([TMC]) `(\w+)`", text)
     assert {("T", "unknown_key"), ("T", "forged")} <= set(named)

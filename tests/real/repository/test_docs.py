@@ -327,10 +327,26 @@ def test_sentry_gets_the_name_of_the_job(workdir: Path, examples: list[str]) -> 
     assert run("main.py", directory=workdir) == "{'schedule': 'report'}\n"
 
 
+#: An application that keeps APScheduler as its timer.
+APSCHEDULER = """
+from datetime import datetime, timezone
+from apscheduler.schedulers.background import BackgroundScheduler
+from coordination import here
+
+@here.once("report", key=lambda: f"{datetime.now(timezone.utc):%Y-%m-%d}")
+def send_report(key):
+    here.config["reports/last"] = key
+
+scheduler = BackgroundScheduler()
+scheduler.add_job(send_report, "interval", minutes=1, next_run_time=datetime.now())
+scheduler.start()
+"""
+
+
 @pytest.mark.slow
 def test_many_schedulers_run_a_job_once_per_period(workdir: Path, examples: list[str]) -> None:
     pytest.importorskip("apscheduler")
-    code = examples[3].replace("%Y-%m-%d", "%H:%M:%S").replace("minutes=1", "seconds=0.2")
+    code = APSCHEDULER.replace("%Y-%m-%d", "%H:%M:%S").replace("minutes=1", "seconds=0.2")
     code = code.replace('here.config["reports/last"] = key', 'print("sent", key, flush=True)')
     assert "seconds=0.2" in code and "print" in code and "%S" in code
     (workdir / "jobs.py").write_text(f"import threading\n{code}\nthreading.Event().wait()\n")
@@ -356,7 +372,7 @@ def test_a_job_runs_in_one_of_many_schedulers(workdir: Path, examples: list[str]
     job = f"""@here.leader_only("jobs")
 def send_report():
     here.config.update(f"{OWN}", lambda times: times + 1, default=0)"""
-    code = re.sub(r"@here\.once.*= key", job, examples[3], flags=re.DOTALL).replace("minutes=1", "seconds=0.1")
+    code = re.sub(r"@here\.once.*= key", job, APSCHEDULER, flags=re.DOTALL).replace("minutes=1", "seconds=0.1")
     assert OWN in code and "seconds=0.1" in code
     (workdir / "jobs.py").write_text(f"import os, threading\n{code}\nthreading.Event().wait()\n")
     schedulers = [subprocess.Popen([sys.executable, "jobs.py"], cwd=workdir, env=environment()) for _ in range(3)]
@@ -389,41 +405,18 @@ def test_the_celery_scheduler_has_the_documented_path(examples: list[str]) -> No
     assert LeaderScheduler.__module__ == "coord.contrib.celery"
 
 
-#: Requests the page with and without a quorum.
-WITHOUT_QUORUM = """
-import sys, types
-import coord.testing
-
-with coord.testing.Group(virtual=True) as group:
-    node = group.leader()
-    sys.modules["coordination"] = types.SimpleNamespace(here=node)
-    from web import app
-
-    node.config["flags/beta"] = True
-    response = app.test_client().get("/flags")
-    print(response.status_code, response.json)
-    group.partition(["a"], ["b"], ["c"])
-    response = app.test_client().get("/flags")
-    print(response.status_code, response.headers["Retry-After"])
-"""
-
-
-def test_unavailable_becomes_http_503(workdir: Path, examples: list[str]) -> None:
-    pytest.importorskip("flask")
+def test_the_errors_of_an_outage_are_os_errors() -> None:
     assert issubclass(coord.Unavailable, OSError) and issubclass(coord.OutcomeUnknown, OSError)
-    (workdir / "web.py").write_text(examples[4])
-    (workdir / "main.py").write_text(WITHOUT_QUORUM)
-    assert run("main.py", directory=workdir) == "200 {'flags/beta': True}\n503 5\n"
 
 
 @pytest.mark.slow
 def test_the_fixture_for_many_processes(workdir: Path, examples: list[str]) -> None:
     pytest.importorskip("xdist")
-    assert len(examples) == 6
-    made = examples[5].replace(
+    assert len(examples) == 4
+    made = examples[3].replace(
         "def make_database():\n", "def make_database():\n    print('', file=open('made', 'a'))\n"
     )
-    assert made != examples[5]
+    assert made != examples[3]
     (workdir / "conftest.py").write_text(made)
     tests = [
         f"def test_{number}(database):\n    assert database == 'postgres://localhost/test'\n" for number in range(8)

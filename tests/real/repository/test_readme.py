@@ -34,7 +34,8 @@ def test_the_readme_and_the_index_require_the_same_eight_pages() -> None:
 
 
 def test_the_example_applications_are_shown_with_all_their_modules() -> None:
-    shown = {ROOT / path for path in re.findall(r"\]\(\.\./\.\./([^)]+)", read("example-apps"))}
+    index = (ROOT / "examples/README.md").read_text(encoding="utf-8")
+    shown = {ROOT / "examples" / path for path in re.findall(r"\]\(([^)]+)", index)}
     for name in ("fastapi_app", "django_app", "kubernetes"):
         assert set((ROOT / "examples" / name).rglob("*.py")) <= shown
 

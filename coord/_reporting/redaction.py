@@ -25,7 +25,8 @@ _OWN_REASON = re.compile(
     r"|interrupted: the worker died or lost the job's lock"
     r"|skipped, because its process stopped leading election .* as the run started"
     r"|terminated by coord"
-    r"|The work did not stop within \S+ s after (a transfer was requested|the leader resigned|the leadership was lost)"
+    r"|The work did not stop within \S+ s after "
+    r"(a transfer was requested|the leader resigned|the leadership was lost|the item was due to move)"
     r"(, so the process aborted)?"
 )
 #: A stored error is "Type(arguments)", "Type: message" or "Type". Releases up to 0.10.0 also store the result of any

@@ -78,6 +78,7 @@ def test_the_errors_that_earlier_releases_have_stored(stored, shown):
         "skipped, because its process stopped leading election 'boss' as the run started",
         "The work did not stop within 20 s after a transfer was requested",
         "The work did not stop within 20 s after the leader resigned",
+        "The work did not stop within 20 s after the item was due to move",
         "The work did not stop within 1.5 s after the leadership was lost, so the process aborted",
     ],
 )

@@ -68,8 +68,8 @@ def commit_start(caller: Caller, period: Period, commit: Callable[[], T], *, in_
             if not _clean_up(caller, period, full=True):
                 raise QuotaExceeded(
                     f"Job {shown_job(period.name)} was not started, because there is no room for its record: {error}. "
-                    "The job has no old records left that can be deleted. Lower its `keep` setting, use fewer job "
-                    "names, or raise the limit."
+                    "The job has no old records left that can be deleted. Raise the limit, or use fewer job names. "
+                    "A lower `keep` helps only later, because the existing records keep their expiry."
                 ) from None
 
 

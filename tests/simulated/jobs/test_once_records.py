@@ -210,7 +210,7 @@ def test_computed_names_do_not_stop_the_application_or_existing_jobs(start):
     node, day = start(max_keys=32)["a"], ["0"]
     job = node.once(lambda tenant: f"invoices/{tenant}", key=lambda: day[0])(lambda tenant: True)
     assert all(job(tenant) for tenant in range(16))
-    with pytest.raises(coord.QuotaExceeded, match="fewer job names"):
+    with pytest.raises(coord.QuotaExceeded, match="Raise the limit, or use fewer job names"):
         job(16)
     for day[0] in "1234":
         assert all(job(tenant) for tenant in range(16))

@@ -24,12 +24,14 @@ NO_TTL = NoTtl()
 
 def own_copy(default: Any) -> Any:
     """Return a default that an update's function may change. Other objects keep their identity, as sentinels must."""
-    if not isinstance(default, list | dict):
-        return default
-    copied: Any = copy(default)
-    for place, value in default.items() if isinstance(default, dict) else enumerate(default):
-        copied[place] = own_copy(value)
-    return copied
+    if isinstance(default, list | dict):
+        with ignoring(Exception):  # an immutable subclass needs no copy, and may refuse one with any error
+            copied: Any = copy(default)
+            for place, value in default.items() if isinstance(default, dict) else enumerate(default):
+                if isinstance(value, list | dict):
+                    copied[place] = own_copy(value)
+            return copied
+    return default
 
 
 def call_update(fn: Callable[[Any], T], value: object, key: str) -> T:

@@ -16,6 +16,16 @@ def test_an_update_does_not_change_its_default(cfg):
     assert default == {"items": []}
 
 
+class Frozen(dict):
+    def __setitem__(self, key, value):
+        raise TypeError("immutable")
+
+
+@pytest.mark.parametrize("default", [Frozen(a=1), Frozen(a=[1]), {"a": Frozen(b=1)}])
+def test_an_update_accepts_an_immutable_default(cfg, default):
+    assert cfg.update("k", lambda value: value == default, default=default) is True
+
+
 def test_an_update_keeps_the_identity_of_a_sentinel(cfg):
     missing = object()
     assert cfg.update("k", lambda value: value is missing, default=missing) is True

@@ -106,13 +106,15 @@ def alone_by_accident(arguments: Mapping[str, object]) -> list[Mistake]:
     empty = [name_of(setting) for setting in LINKS_AND_FILE if name_of(setting) in os.environ and not text(setting)]
     empty += [f"{setting}=" for setting in LINKS if setting in arguments and not arguments[setting]]
     mistakes = [Mistake(f"{name} is empty, so it counts as unset.", f"Give {name} a value.") for name in empty]
+    # The application may read a variable of its own, such as COORD_NODE, and pass its value.
+    passed = {str(arguments[setting]) for setting in ("data_dir", "group", "name") if setting in arguments}
     for name in _unknown_variables():
         failure = f"The environment variable {name} has no effect."
         has_address = name.upper().startswith(PREFIX) and _ADDRESS_VALUE.search(variable(name) or "")
         if setting := _resembled_setting(name):
             if setting in LINKS_AND_FILE:
                 mistakes.append(Mistake(failure, f"Rename {name} to {name_of(setting)}."))
-        elif has_address or names_address(name):
+        elif has_address or (names_address(name) and variable(name) not in passed):
             remedy = (
                 "Use COORD_ENDPOINTS for PostgreSQL, etcd or an existing group, or COORD_SEEDS to form a group. If "
                 f"{name} has another purpose, remove or rename it."

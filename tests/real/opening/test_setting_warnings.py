@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -80,6 +81,11 @@ def test_other_variables_do_not_prevent_the_start(monkeypatch, in_production):
     others = {"COORD_SYSTEM": "WGS84", "COORD_DB_SERVICE_HOST": "db", "DATABASE_URL": URL, "COORD_NAME": ""}
     set_variables(monkeypatch, others | {"COORD_METRIC": "9464"})
     coord.from_env(data_dir="d", registry=None).start().stop()
+
+
+def test_a_variable_that_the_application_passes_is_not_a_mistake(monkeypatch, in_production, directory):
+    set_variables(monkeypatch, {"COORD_NODE": "web1", "COORD_CLUSTER": "shop", "COORD_STORE": f"{directory}/d"})
+    coord.from_env(data_dir=Path(directory, "d"), name="web1", group="shop", registry=None).start().stop()
 
 
 def test_a_machine_with_seeds_starts_despite_an_empty_variable(monkeypatch, in_production, directory):

@@ -148,7 +148,7 @@ class Timetable:
         if not isinstance(self.when, str) or isinstance(self, SingleTime):
             return False
         minute, hour, *days = self.when.split()
-        if any(field not in ("*", "*/1") for field in days):
+        if not _includes_every_day(" ".join(days)):
             return True
         due = _minutes_of_day(minute, hour)
         return due != {(each + offset // timedelta(minutes=1)) % _DAY_MINUTES for each in due}
@@ -236,6 +236,14 @@ def _minutes_of_day(minute: str, hour: str) -> frozenset[int]:
     start = datetime.fromtimestamp(_RECENT, timezone.utc)
     due = takewhile(lambda moment: moment <= start + timedelta(days=1), _cron(f"{minute} {hour} * * *", start))
     return frozenset(moment.hour * 60 + moment.minute for moment in due)
+
+
+@lru_cache(maxsize=64)
+def _includes_every_day(days: str) -> bool:
+    """Return whether the last three fields of an expression match each day of a year, as `* * 0-6` does."""
+    start = datetime.fromtimestamp(_RECENT, timezone.utc)
+    due = islice(_cron(f"0 0 {days}", start), 365)
+    return all(moment == start + timedelta(days=number) for number, moment in enumerate(due, 1))
 
 
 def _cron(expression: str, start: datetime) -> CronSim:

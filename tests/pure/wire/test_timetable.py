@@ -201,3 +201,14 @@ def test_only_utc_works_without_a_time_zone_database(monkeypatch):
             Timetable("0 2 * * *", "Europe/Berlin")
     finally:
         zoneinfo.reset_tzpath()
+
+
+@pytest.mark.parametrize(
+    ("days", "moves"),
+    [
+        *((days, False) for days in ("* * *", "* * 0-6", "* * 1-7", "1-31 1-12 *", "*/1 * SUN-SAT")),
+        *((days, True) for days in ("* * 1-6", "1-30 * *", "* 1-11 *", "* 2-12 *", "L * *")),
+    ],
+)
+def test_an_hourly_expression_depends_on_the_zone_only_if_it_omits_a_day(days, moves):
+    assert Timetable(f"0 * {days}", "UTC").moves_with(timedelta(hours=1)) is moves

@@ -12,5 +12,6 @@ from coord.contrib.django import here  # noqa: E402
 
 print(here.schedule("interval", 86400)(lambda: None).next_due().hour)
 print(here.schedule("hourly", "30 * * * *")(lambda: None).next_due().minute)
+print(here.schedule("all week", "15 * * * 0-6")(lambda: None).next_due().minute)
 print(here.schedule("daily", "0 9 * * *", tz="UTC")(lambda: None).next_due().strftime("%H %Z"))
 print("exiting")

@@ -13,6 +13,7 @@ import os
 import shutil
 import tempfile
 from contextlib import suppress
+from pathlib import Path
 
 from coord._backends.client import ClientBackend
 from coord._backends.member_config import MemberConfig
@@ -40,14 +41,16 @@ _used: forks.WeakOrderedSet[SharedBackend] = forks.WeakOrderedSet()
 class TemporaryGroup(GroupChoice):
     """Chooses the group at a handle's first start. After that, only `start()` changes the choice."""
 
-    def __init__(self, here: Coordinator, deployment: str, registry: Registry | Unset | None) -> None:
-        """deployment: identifies the real group. Handles with the same value share their temporary group."""
+    def __init__(self, here: Coordinator, deployment: str, registry: Registry | Unset | None, local_dir: str) -> None:
+        """deployment: identifies the real group. Handles with the same value share their temporary group.
+        local_dir: the real group's data directory, or "" unless that is a group of one machine.
+        """
         self._here = here
         self._caller = caller_of(here)
         self._deployment = deployment
         self._registry = registry
-        #: Under pytest, a test or a fixture that creates a handle has chosen its deployment.
-        self.is_from_application = "PYTEST_CURRENT_TEST" not in os.environ
+        #: A test or a fixture that creates a handle has chosen its deployment. Only pytest shows that one is running.
+        self.is_from_application = "PYTEST_CURRENT_TEST" not in os.environ and not _is_made_by_test(local_dir)
         self._is_real = False
         self._directory = ""
         #: The real group's backend, while the temporary group's has replaced it.
@@ -136,6 +139,18 @@ class TemporaryGroup(GroupChoice):
         except OSError:
             return False
         return True
+
+
+def _is_made_by_test(data_dir: str) -> bool:
+    """Return whether a test run has placed `data_dir` in a directory of `tempfile`, where no real data is stored."""
+    if not (data_dir and frameworks.is_certain_test_run()):
+        return False
+    with suppress(OSError, ValueError, IndexError):  # there is no temporary directory, or the path is not below it
+        root = Path(tempfile.gettempdir()).resolve()
+        name = Path(data_dir).resolve().relative_to(root).parts[0]
+        # The project itself may be in such a directory.
+        return name.startswith(tempfile.gettempprefix()) and not Path.cwd().resolve().is_relative_to(root / name)
+    return False
 
 
 def _paths(deployment: str) -> tuple[str, str]:

@@ -174,7 +174,8 @@ def from_env(
     reports: list[Callable[[Loop], None]] = [partial(_log_deployment, deployment, _describe_unused(settings))]
     reports.append(late.watch)
     place = _as_text(settings.endpoints or settings.peers or settings.seeds or settings.data_dir)
-    choice = caller.lifecycle.group_choice = TemporaryGroup(here, f"{settings.group} {place}", registry)
+    local_dir = place if settings.is_alone else ""
+    choice = caller.lifecycle.group_choice = TemporaryGroup(here, f"{settings.group} {place}", registry, local_dir)
     if choice.is_from_application:
         reports.append(partial(_report_test_use, caller.serving))
     caller.at_each_start(partial(_in_real_group, caller, reports))

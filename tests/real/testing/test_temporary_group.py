@@ -130,6 +130,27 @@ def test_start_selects_the_real_group_even_after_a_use(run, directory):
     assert (directory / "real").exists()
 
 
+def test_a_directory_from_tempfile_has_its_own_group_unless_it_contains_the_project(run):
+    test = """
+import os, tempfile, unittest
+import coord
+
+def creates(data_dir):
+    here = coord.from_env(data_dir=data_dir)
+    here.config["used"] = True
+    here.stop()
+    return os.path.exists(data_dir)
+
+class Test(unittest.TestCase):
+    def test(self):
+        assert not creates(os.path.join(tempfile.gettempdir(), "shop"))
+        assert creates(os.path.join(tempfile.mkdtemp(), "a"))
+        os.chdir(tempfile.mkdtemp())
+        assert not creates("b")
+"""
+    run("-m", "unittest", test=test)
+
+
 def test_a_spawned_child_follows_its_parent_into_the_real_group(run):
     test = """
 import multiprocessing

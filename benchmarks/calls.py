@@ -5,11 +5,12 @@ from __future__ import annotations
 import contextlib
 import itertools
 import math
+import statistics
 import threading
 import time
 from array import array
 from collections import Counter, deque
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 from coord import Event
@@ -22,6 +23,8 @@ WINDOW = 512
 WATCHERS = 100
 #: Seconds that `fan_out` waits for a watcher to be notified.
 NOTIFY_SECONDS = 30.0
+#: The seconds between two reads of one flag, by row.
+READ_PAUSES = {"read in a loop, p50": 0.0, "read at a low rate, p50": 0.005}
 
 
 class Target(load.LoadTarget):
@@ -43,6 +46,9 @@ class Target(load.LoadTarget):
 class CoordTarget(load.CoordTarget, Target):
     def put_async(self, key: str, value: bytes) -> Callable[[], object]:
         return self._config.put_async(self._prefix + key, value).result
+
+    def read(self, key: str) -> object:
+        return self._config.get(self._prefix + key)
 
     def read_local(self, key: str) -> object:
         return self._config.get(self._prefix + key, max_age=math.inf)
@@ -89,6 +95,31 @@ def async_puts(target: Target, keys: int = KEYS) -> Callable[[int], Callable[[],
 
 def local_reads(target: Target) -> Call:
     return lambda number: target.read_local(key_of(number % KEYS))
+
+
+def flag_reads(read: Callable[[str], object]) -> Call:
+    """Return a call that always reads the same key, as an application reads a flag."""
+    key = key_of(0)
+    return lambda number: read(key)
+
+
+def durations(call: Callable[[], object], seconds: float, pause: float) -> list[float]:
+    """Repeat a call for `seconds`, with a pause after each call. Return the duration of each call."""
+    took: list[float] = []
+    end = time.monotonic() + seconds
+    while not took or time.monotonic() < end:
+        start = time.perf_counter()
+        call()
+        took.append(time.perf_counter() - start)
+        if pause:
+            time.sleep(pause)
+    return took
+
+
+def median_durations(calls: Sequence[Callable[[], object]], rounds: int, seconds: float, pause: float) -> list[float]:
+    """Measure the calls in interleaved rounds, and return the median duration of each."""
+    medians = [[statistics.median(durations(call, seconds, pause)) for call in calls] for _ in range(rounds)]
+    return [statistics.median(column) for column in zip(*medians, strict=True)]
 
 
 def mixed(target: Target) -> Call:

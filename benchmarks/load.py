@@ -20,7 +20,7 @@ from functools import partial
 from typing import Any
 
 from benchmarks import calls
-from benchmarks.calls import WINDOW, async_puts, local_reads, mixed, shared_lock, to_json
+from benchmarks.calls import WINDOW, async_puts, flag_reads, local_reads, mixed, shared_lock, to_json
 from benchmarks.systems import Client
 from coord.cli.diagnostics import load
 
@@ -38,6 +38,8 @@ CALLS: dict[str, Callable[[Client], load.Call]] = {
     "put": load.puts,
     "read": load.reads,
     "local read": local_reads,
+    "flag": lambda client: flag_reads(client.read),
+    "local flag": lambda client: flag_reads(client.read_local),
     "mixed": mixed,
     "own lock": load.own_lock,
     "shared lock": shared_lock,

@@ -7,19 +7,24 @@ from __future__ import annotations
 
 import argparse
 import itertools
+import math
 import multiprocessing
+import os
 import secrets
+import socket
 import statistics
+import struct
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
 from typing import Any
 
 import psycopg
 
 import coord
+from benchmarks.calls import READ_PAUSES, median_durations
 
 _FORK = multiprocessing.get_context("fork")
 _LEASE_ROW = "lease row"
@@ -30,6 +35,9 @@ _SIZES = """SELECT (SELECT count(*) FROM coord.log WHERE group_name = %s),
     pg_total_relation_size('coord.log') + pg_total_relation_size('coord.snapshot')"""
 #: Seconds allowed for all workers to start.
 _START_SECONDS = 300
+_FLAG = "flags/checkout"
+#: Linux's `struct tcp_info`, up to its field `tcpi_bytes_received`.
+_TCP_INFO = struct.Struct("128xQ")
 
 Locker = Callable[[str], AbstractContextManager[Any]]
 
@@ -116,27 +124,61 @@ def speed(systems: dict[str, str], arguments: argparse.Namespace) -> None:
             print(f"| {system} | {latency:.1f} ms | {own:,.0f}/s | {common:,.0f}/s |", flush=True)
 
 
-def _idle_worker(address: str, group: str, number: int, wait_for_all: Callable[[], object]) -> tuple[float, float]:
+def reads(systems: dict[str, str], arguments: argparse.Namespace) -> None:
+    """One process reads one flag. The bare query has its own connection, on which psycopg prepares it."""
+    print("\n| | current read | `SELECT 1` | with `max_age` |\n|---|--:|--:|--:|")
+    with (
+        coord.connect(arguments.postgresql, group=secrets.token_hex(4), timeout=_START_SECONDS) as here,
+        psycopg.connect(arguments.postgresql, autocommit=True) as connection,
+    ):
+        here.config[_FLAG] = True
+        cursor = connection.cursor()
+        calls = [
+            lambda: here.config.get(_FLAG),
+            lambda: cursor.execute("SELECT 1").fetchone(),
+            lambda: here.config.get(_FLAG, max_age=math.inf),
+        ]
+        for name, pause in READ_PAUSES.items():
+            medians = median_durations(calls, arguments.rounds, arguments.seconds, pause)
+            print(f"| {name} | {' | '.join(f'{1e6 * median:.1f} µs' for median in medians)} |", flush=True)
+
+
+def _received_bytes() -> int:
+    """Return the payload that the open TCP connections of this process have received. Linux only."""
+    received = {}  # by local address, because a connection can have several file descriptors
+    for descriptor in map(int, os.listdir("/proc/self/fd")):
+        # Other files and sockets raise OSError.
+        with suppress(OSError), socket.fromfd(descriptor, socket.AF_INET, socket.SOCK_STREAM) as copy:
+            info = copy.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
+            (received[copy.getsockname()],) = _TCP_INFO.unpack(info)
+    return sum(received.values())
+
+
+def _idle_worker(
+    address: str, group: str, seconds: float, number: int, wait_for_all: Callable[[], object]
+) -> list[float]:
+    """Return the queries, the CPU time and the received bytes, each per second."""
     here = coord.connect(address, group=group, timeout=_START_SECONDS)
     here.on_leader(lambda leadership: None)
     here.schedule("report", "0 2 * * *", tz="UTC")(lambda due: None)
     wait_for_all()
-    time.sleep(5)
+    time.sleep(min(5, seconds))
     counters = here._caller.running_loop().engine.counters
-    sent, cpu = counters.frames_sent, time.process_time()
-    time.sleep(10)
-    found = (counters.frames_sent - sent) / 10, (time.process_time() - cpu) / 10
+    received, sent, cpu = _received_bytes(), counters.frames_sent, time.process_time()
+    time.sleep(seconds)
+    used = counters.frames_sent - sent, time.process_time() - cpu, _received_bytes() - received
     wait_for_all()
-    return found
+    return [amount / seconds for amount in used]
 
 
 def idle(systems: dict[str, str], arguments: argparse.Namespace) -> None:
     """Each worker campaigns in an election and has a daily schedule."""
-    print("\n| idle | workers | queries per worker | CPU per worker |\n|---|--:|--:|--:|")
+    print("\n| idle | workers | queries per worker | CPU per worker | traffic in 30 days |\n|---|--:|--:|--:|--:|")
     for system, count in itertools.product(sorted(systems.keys() - {_LEASE_ROW, "etcd backend"}), arguments.workers):
-        results = _in_workers(count, partial(_idle_worker, systems[system], secrets.token_hex(4)))
-        queries, cpu = map(statistics.mean, zip(*results, strict=True))
-        print(f"| {system} | {count} | {queries:.2f}/s | {100 * cpu:.2f} % |", flush=True)
+        results = _in_workers(count, partial(_idle_worker, systems[system], secrets.token_hex(4), arguments.idle))
+        queries, cpu, received = map(statistics.mean, zip(*results, strict=True))
+        gigabytes = count * received * 30 * 86_400 / 1e9
+        print(f"| {system} | {count} | {queries:.2f}/s | {100 * cpu:.2f} % | {gigabytes:,.2f} GB |", flush=True)
 
 
 def growth(systems: dict[str, str], arguments: argparse.Namespace) -> None:
@@ -163,7 +205,7 @@ def growth(systems: dict[str, str], arguments: argparse.Namespace) -> None:
 
 
 def main() -> None:
-    parts = {part.__name__: part for part in (speed, idle, growth)}
+    parts = {part.__name__: part for part in (speed, reads, idle, growth)}
     parser = argparse.ArgumentParser(prog="python -m benchmarks.postgres", description=__doc__)
     parser.add_argument("part", choices=parts)
     parser.add_argument("--postgresql", metavar="URL", required=True)
@@ -171,7 +213,8 @@ def main() -> None:
     parser.add_argument("--etcd", metavar="URL")
     parser.add_argument("--workers", type=int, nargs="+", default=[8])
     parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--seconds", type=float, default=1.5, help="the duration of each measurement of speed")
+    parser.add_argument("--seconds", type=float, default=1.5, help="the duration of each measurement")
+    parser.add_argument("--idle", type=float, default=30.0, help="the duration of each measurement of idle workers")
     parser.add_argument("--minutes", type=int, default=30, help="the duration of the load that measures growth")
     arguments = parser.parse_args()
     with psycopg.connect(arguments.postgresql) as connection:

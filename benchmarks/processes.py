@@ -57,6 +57,13 @@ def temporary_directory() -> Iterator[Path]:
         keeper.wait()
 
 
+def use_default_environment() -> None:
+    """Let child processes cache their bytecode, and keep them out of a deployment that the environment describes."""
+    for variable in list(os.environ):
+        if variable == "PYTHONDONTWRITEBYTECODE" or variable.startswith("COORD_"):
+            del os.environ[variable]
+
+
 class Process:
     """A child process. Its output goes to `log`, except that with `answers`, stdin and stdout are pipes."""
 
@@ -82,6 +89,10 @@ class Process:
 
     def signal(self, number: int) -> None:
         self._link.sendall(bytes([number]))
+
+    def wait(self) -> None:
+        """Wait for the process to exit by itself."""
+        self._keeper.wait(ANSWER_SECONDS)
 
     def stop(self) -> None:
         """Kill the process with SIGKILL, and wait for it to exit."""

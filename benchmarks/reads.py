@@ -6,23 +6,21 @@ Redis's client-side cache, which is opt-in, is not used.
 from __future__ import annotations
 
 import argparse
-import statistics
 import subprocess
 import sys
-import time
 from collections.abc import Callable
 from contextlib import ExitStack
+from functools import partial
 
 import redis
 
 import coord
+from benchmarks.calls import READ_PAUSES, durations, median_durations
 from benchmarks.processes import Ports, temporary_directory
 from benchmarks.systems import Terms
 from benchmarks.systems.redis import RedisWithoutSyncs
 
 _KEY = "flags/checkout"
-#: The seconds between two reads, by row.
-_PAUSES = {"read in a loop, p50": 0.0, "read at a low rate, p50": 0.005}
 #: Another worker, which runs the member. For each line of input, it holds the GIL for a second.
 _MEMBER = """
 import coord, ctypes, sys
@@ -33,25 +31,10 @@ with coord.from_env(data_dir=sys.argv[1]):
 """
 
 
-def _durations(read: Callable[[str], object], seconds: float, pause: float) -> list[float]:
-    durations: list[float] = []
-    end = time.monotonic() + seconds
-    while not durations or time.monotonic() < end:
-        start = time.perf_counter()
-        read(_KEY)
-        durations.append(time.perf_counter() - start)
-        if pause:
-            time.sleep(pause)
-    return durations
-
-
-def _compare(ours: Callable[[str], object], theirs: Callable[[str], object], rounds: int, seconds: float) -> None:
+def _compare(ours: Callable[[], object], theirs: Callable[[], object], rounds: int, seconds: float) -> None:
     print("| | coord | Redis | ratio |\n|---|---:|---:|---:|")
-    for name, pause in _PAUSES.items():
-        medians = [
-            [statistics.median(_durations(read, seconds, pause)) for read in (ours, theirs)] for _ in range(rounds)
-        ]
-        local, remote = (1e6 * statistics.median(column) for column in zip(*medians, strict=True))
+    for name, pause in READ_PAUSES.items():
+        local, remote = (1e6 * median for median in median_durations([ours, theirs], rounds, seconds, pause))
         print(f"| {name} | {local:.1f} µs | {remote:.0f} µs | {remote / local:.1f}x |")
 
 
@@ -77,9 +60,10 @@ def main() -> None:
         assert member.stdout is not None and member.stdout.readline()
         here = stack.enter_context(coord.from_env(data_dir=directory / "coord"))
         here.config[_KEY] = True
-        _compare(here.config.get, client.get, arguments.rounds, arguments.seconds)
+        read = partial(here.config.get, _KEY)
+        _compare(read, partial(client.get, _KEY), arguments.rounds, arguments.seconds)
         print(file=member.stdin, flush=True)
-        longest = max(_durations(here.config.get, 1.0, 0.002))
+        longest = max(durations(read, 1.0, 0.002))
         print(f"| longest read while the member's worker holds the GIL for 1 s | {1000 * longest:.2f} ms | | |")
 
 

@@ -6,13 +6,12 @@ The bytecode is cached, and the member starts on a new data directory. Linux onl
 from __future__ import annotations
 
 import argparse
-import os
 import statistics
 import sys
 from contextlib import ExitStack
 from pathlib import Path
 
-from benchmarks.processes import JsonProcess, temporary_directory
+from benchmarks.processes import JsonProcess, temporary_directory, use_default_environment
 
 _EMPTY = "empty interpreter"
 _START = "import coord; here = coord.from_env(data_dir=sys.argv[1]); here.start()"
@@ -58,10 +57,7 @@ def main() -> None:
         parser.error("--rounds must be positive")
     if sys.platform != "linux":
         parser.error("this benchmark needs Linux")
-    # The workers must cache their bytecode, and must not join a deployment that the environment describes.
-    for variable in list(os.environ):
-        if variable == "PYTHONDONTWRITEBYTECODE" or variable.startswith("COORD_"):
-            del os.environ[variable]
+    use_default_environment()
     with temporary_directory() as directory:
         _round(directory, 0)  # compiles the bytecode
         rounds = [_round(directory, 1 + number) for number in range(arguments.rounds)]

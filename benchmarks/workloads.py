@@ -342,6 +342,9 @@ def _deployed(table: str) -> dict[str, Workload]:
         rows[name] = row(title, _all_workers(call, low_rate=low_rate), unit)
         rows[f"{name}-cached"] = row(f"{title}, cached", _all_workers(f"cached {call}", low_rate=low_rate), unit)
     if table == "3x3":
+        rows["paced-read"] = row("current read at a low rate, p50", _all_workers("flag", low_rate=True), "ms")
+        rows["read"] = row("current reads, all workers", _all_workers("flag"))
+        rows["paced-local-read"] = row("local read at a low rate, p50", _all_workers("local flag", low_rate=True), "ms")
         rows["script"] = row("script: start, take a lock, stop", _script, "s", peer="Redis")
     return {f"{table}-{name}": workload for name, workload in rows.items()}
 

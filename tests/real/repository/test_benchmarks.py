@@ -10,6 +10,8 @@ import signal
 import subprocess
 import sys
 import time
+from collections.abc import Iterator
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -282,3 +284,71 @@ def test_the_features_are_timed_at_two_sizes(tmp_path: Path, names: list[str]) -
     assert run.returncode == 0, run.stderr
     assert re.search(r"\| join( \| [\d,.]+ ms){2} \| [\d.]+x \|\n", run.stdout)
     assert left_behind(tmp_path) == []
+
+
+def output_of(tmp_path: Path, *arguments: str) -> str:
+    """Run `python -m` with the arguments, and check that the program succeeds and cleans up."""
+    (tmp_path / "data").mkdir()
+    run = subprocess.run(
+        [sys.executable, "-m", *arguments],
+        cwd=ROOT,
+        env={**os.environ, "TMPDIR": str(tmp_path / "data")},
+        capture_output=True,
+        text=True,
+        timeout=4 * LONG_WAIT,
+    )
+    assert run.returncode == 0, run.stderr
+    # coord keeps one directory for each user's liveness locks.
+    assert [found for found in left_behind(tmp_path) if "/coord-alive-" not in found] == []
+    return run.stdout
+
+
+@pytest.fixture
+def database() -> Iterator[str]:
+    databases = pytest.importorskip("support.databases")
+    if databases.INITDB is None:
+        pytest.skip(databases.MISSING)
+    with databases.Postgres(template=databases.template()) as server:
+        yield f"postgresql://app@127.0.0.1:{server.port}/one?sslmode=disable"
+
+
+@pytest.mark.slow
+def test_reads_on_three_hosts_are_compared_with_etcd(tmp_path: Path) -> None:
+    rows = "3x3-read,3x3-paced-read,3x3-paced-local-read"
+    output = output_of(tmp_path, "benchmarks", "--quick", "--peers", "etcd", "--workloads", rows, "--seconds", "0.1")
+    peer = r"etcd [\d.,]+" if shutil.which("etcd") and find_spec("grpc") else "-"
+    for title in ("current reads, all workers", "current read at a low rate, p50", "local read at a low rate, p50"):
+        assert re.search(rf"\| {title} +\| +[\d.,]+(/s| ms) \| +{peer}", output), output
+
+
+@pytest.mark.slow
+def test_reads_on_postgresql_are_compared_with_a_bare_query(tmp_path: Path, database: str) -> None:
+    brief = ["--rounds", "1", "--seconds", "0.05"]
+    output = output_of(tmp_path, "benchmarks.postgres", "reads", "--postgresql", database, *brief)
+    assert len(re.findall(r"p50( \| [\d.]+ µs){3} \|\n", output)) == 2
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="platform: the benchmark reads Linux's TCP statistics")
+def test_the_idle_traffic_from_postgresql_is_counted(tmp_path: Path, database: str) -> None:
+    brief = ["--workers", "2", "--idle", "3"]
+    output = output_of(tmp_path, "benchmarks.postgres", "idle", "--postgresql", database, *brief)
+    traffic = re.search(r"\| PostgreSQL backend \| 2 \| [\d.]+/s \| [\d.]+ % \| ([\d.]+) GB \|", output)
+    assert traffic and float(traffic[1]) > 0, output
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="platform: the benchmark reads /proc")
+def test_many_records_are_loaded_in_a_takeover_and_from_postgresql(tmp_path: Path, database: str) -> None:
+    output = output_of(tmp_path, "benchmarks.records", "--postgresql", database, "--records", "150", "--rounds", "1")
+    assert re.findall(r"\| [\d.]+ (s|MB) \|\n", output) == ["s", "s", "MB"]
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="platform: the benchmark reads /proc")
+@pytest.mark.parametrize("server", ["uvicorn", "freeze"])
+def test_a_web_worker_is_measured_with_and_without_coord(tmp_path: Path, server: str) -> None:
+    for package in ("fastapi", "gunicorn", "sqlalchemy", "uvicorn"):
+        pytest.importorskip(package)
+    output = output_of(tmp_path, "benchmarks.web_memory", "--servers", server, "--seconds", "0.1")
+    assert re.search(r"( \| [\d.]+ MB){2} \|\n", output), output

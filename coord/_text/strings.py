@@ -4,10 +4,16 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import TypeVar, cast
 
 T = TypeVar("T")
+
+
+def common_prefix(strings: Collection[str]) -> str:
+    """Return the longest prefix of all `strings`. Python 3.15 deprecates `os.path.commonprefix`."""
+    first, last = min(strings, default=""), max(strings, default="")
+    return next((first[:index] for index, character in enumerate(first) if character != last[index]), first)
 
 
 def plain(value: T) -> T:

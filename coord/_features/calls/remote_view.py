@@ -76,7 +76,7 @@ from coord._logs.logs import Log
 from coord._member.membership_requests import FORCE, LEARNER
 from coord._platform.threads import copy_error
 from coord._reporting.group_facts import GroupFacts
-from coord._text.strings import plain
+from coord._text.strings import common_prefix, plain
 from coord.errors import (
     AuthenticationError,
     CoordError,
@@ -503,7 +503,7 @@ class RemoteView(ConsensusView):
                     get(key)
 
         if (len(keys) - 1) * _ROWS_PER_QUERY > self._peeked_rows:
-            prefix = os.path.commonprefix(keys)  # noqa: RUF071 (keys are not file paths)
+            prefix = common_prefix(keys)
             self._peek("range", (prefix, "", 0, True), on_page)
         else:
             for key in keys:

@@ -277,11 +277,11 @@ TABLE = {
         ],
         own_shards,
     ),
-    "status": Scenario([Row("status", STATUS, eventually=True), ONE_PROBLEM], fail_and_lead, on=WITH_MEMBERS),
-    "status of a store": Scenario(
-        [Row("status", f"{STATUS}\n\nnot checked: *", eventually=True), ONE_PROBLEM],
-        fail_and_lead,
-        on=tuple(one for one in DEPLOYMENTS if one not in WITH_MEMBERS),
+    "status": Scenario(
+        [Row("status", STATUS, eventually=True), ONE_PROBLEM], fail_and_lead, on=(*WITH_MEMBERS, "postgresql")
+    ),
+    "status on etcd": Scenario(
+        [Row("status", f"{STATUS}\n\nnot checked: *", eventually=True), ONE_PROBLEM], fail_and_lead, on=("etcd",)
     ),
     "members": Scenario([Row("members", "NAME VOTES ADDRESS\na yes tcp://*"), Row("leader", "a")], on=WITH_MEMBERS),
 }

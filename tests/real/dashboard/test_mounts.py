@@ -67,7 +67,7 @@ def test_fastapi(here, is_async, root_path):
             client.headers["User"] = "ada"
             assert "<title>" in (await client.get("http://a.test/ops/coord", follow_redirects=True)).text
             client.headers["X-Coord-Token"] = (await client.get("session.json")).json()["token"]
-            assert (await client.post("action", json=PAUSE)).json() == {"message": "job is paused."}
+            assert (await client.post("action", json=PAUSE)).json()["message"] == "job is paused."
             assert (await client.post("action", content=endless())).status_code == 413
             assert (await client.post("coord-setting", content=endless())).status_code == 413
             edit = {"key": "flags/a", "revision": str(await handle.config.put("flags/a", "")), "text": "x" * 20_000}

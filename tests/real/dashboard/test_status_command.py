@@ -88,12 +88,13 @@ def test_no_retry_is_announced_after_the_last_attempt(directory):
         assert "retry:     no attempt is left" in output("job", "show", "sync", "-d", str(directory))
 
 
-def test_a_grant_delay_precedes_the_jobs_that_it_makes_late(directory, monkeypatch):
+def test_a_grant_delay_replaces_the_jobs_that_it_makes_late(directory, monkeypatch):
     with coord.open(data_dir=directory, options=STEADY, mode="thread") as here:
         now = time.time()
         here.config["coord/schedule/late/x"] = {"when": 60, "tz": "UTC", "next": now - 100, "renewed": now}
         here.config["coord/serving/worker"] = ["late/x"]
+        Viewer.of(here).await_problems(("overdue", "late"))
         monkeypatch.setattr(Gate, "remaining", lambda self, now: 41_500_000_000)
-        Viewer.of(here).await_problems(("delayed", "coord"), ("overdue", "late"))
+        Viewer.of(here).await_problems(("delayed", "coord"))
         first = lines_from("delayed: ", "-d", str(directory))[0]
     assert first.startswith("delayed: coord: No lock is granted and no job starts for up to 42 s more.")

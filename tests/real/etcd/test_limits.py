@@ -65,7 +65,7 @@ def test_a_full_etcd_refuses_writes_but_releases_locks():
     with Etcd(1, "--quota-backend-bytes=500000") as etcd:
         client, written = etcd.connect(), []
         hold = take(client)
-        with pytest.raises(coord.QuotaExceeded, match="defragment"):
+        with pytest.raises(coord.QuotaExceeded, match="etcdctl defrag"):
             until(lambda: written.append(client.config.put(f"k{len(written)}", "x" * 50_000)))
         assert len(client.config) == len(written)
         hold.release()

@@ -239,7 +239,7 @@ def test_the_wait_for_another_start_counts_toward_the_timeout(
     opened: Opener, monkeypatch: pytest.MonkeyPatch, call: Callable[[coord.Client], object]
 ) -> None:
     def fail(backend: SharedBackend, timeout: float) -> None:
-        raise coord.Unavailable(f"{timeout:g} s were left")
+        raise coord.Unavailable(f"{float(timeout):g} s of {timeout:g} s were left")
 
     def clock() -> float:
         """20 s pass after each thread's first reading."""
@@ -249,7 +249,7 @@ def test_the_wait_for_another_start_counts_toward_the_timeout(
     here, thread = opened(lazy=True, timeout=30.0), threading.local()
     monkeypatch.setattr(lifecycle, "clock", clock)
     monkeypatch.setattr(SharedBackend, "begin_lifetime", fail)
-    with pytest.raises(coord.Unavailable, match="10 s were left"):
+    with pytest.raises(coord.Unavailable, match="10 s of 30 s were left"):
         call(here)
 
 

@@ -119,7 +119,7 @@ def run_example(name: str, directory: Path) -> str:
 
 def test_the_index_lists_every_example_once() -> None:
     index = (EXAMPLES / "README.md").read_text(encoding="utf-8")
-    listed = re.findall(r"^\| \[.+?\]\((.+?)\)", index, re.MULTILINE)
+    listed = re.findall(r"\]\(([^)/]+)\)", index)
     assert sorted(listed) == sorted({path.relative_to(EXAMPLES).parts[0] for path in EXAMPLES.rglob("*.py")})
     assert [target for target in re.findall(r"\]\(([^)#]+)", index) if not (EXAMPLES / target).exists()] == []
 

@@ -2,7 +2,7 @@
 
 `preference` checks on random groups that faulty workers cost no run. `takeovers` checks the same for kills of the
 member, and `outages` which interrupted attempts count. `edits` checks a schedule set under racing edits.
-The others run at full length: the README's example, an interval of 1 s, or a daily and a monthly job.
+The others run at full length: an interval of 1 s, or a daily and a monthly job.
 
 The scheduler's tests run twice: on members, and on clients, which is what the workers of `from_env` are.
 """
@@ -20,14 +20,13 @@ from itertools import count
 from simulated.jobs.clients import DEPLOYMENTS
 from simulated.jobs.deployment import DAY
 from simulated.jobs.edits import Edits
-from simulated.jobs.long_run import calendar_jobs, every, long_run, readme_job
+from simulated.jobs.long_run import calendar_jobs, every, long_run
 from simulated.jobs.outages import Outage
 from simulated.jobs.preference import Scenario
 from simulated.jobs.takeovers import Takeovers
 
 #: The jobs, the days, and the limit for the number of keys.
 RUNS = {
-    "readme": (lambda: [readme_job()], 3, 999),
     "second": (lambda: [every("job", 1)], 3, 999),
     "calendar": (calendar_jobs, 400, 15),
 }

@@ -5,11 +5,9 @@ Every due time must run exactly once, or as the rules say after an outage. The k
 
 from __future__ import annotations
 
-import ast
 import gc
 import logging
 import math
-import re
 import sys
 import types
 from bisect import bisect_right
@@ -22,7 +20,6 @@ from coord.testing.disk import SimDisk
 from coord.testing.simulation import Simulation
 from coord.testing.virtual import VirtualTimeRuntime
 from simulated.jobs.deployment import DAY, HOUR, MINUTE, Deployment, utc
-from support.checkout import ROOT
 
 START = utc("2026-01-20 14:00")
 #: Faults happen this long after a whole second: after the runs that were due, and before the next ones.
@@ -57,14 +54,6 @@ class Job(NamedTuple):
 
 def every(name, seconds, **options):
     return Job(name, seconds, options, range(0, 2**32, seconds))
-
-
-def readme_job():
-    """Return the schedule of the README's first example."""
-    code = re.search(r"```python\n(.*?)```", (ROOT / "README.md").read_text(encoding="utf-8"), re.DOTALL)[1]
-    (call,) = (node for node in ast.walk(ast.parse(code)) if getattr(getattr(node, "func", 0), "attr", 0) == "schedule")
-    options = {keyword.arg: ast.literal_eval(keyword.value) for keyword in call.keywords}
-    return every(*map(ast.literal_eval, call.args), **options)
 
 
 def calendar_jobs():

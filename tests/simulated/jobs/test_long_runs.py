@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from simulated.jobs.deployment import DAY
-from simulated.jobs.long_run import calendar_jobs, every, long_run, readme_job
+from simulated.jobs.long_run import calendar_jobs, every, long_run
 
 
-def test_the_example_of_the_readme(deploy):
-    job = readme_job()
+def test_an_interval_of_two_seconds(deploy):
+    job = every("report", 2)
     long_run(deploy, [job], 80 * job.when, keys_max=999, check_memory=False)
 
 

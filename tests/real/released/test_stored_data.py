@@ -317,6 +317,16 @@ def test_group_10(group):
     until(lambda: not abandoned.exists(), "the removal of the killed process's file")
 
 
+@needs_clock("2027-01-06 05:55", "2036-12-01")
+def test_group_11(group):
+    expected = group.unpack(11)
+    assert covers(group.command("election", "ls"), [expected["election"]])
+    member = group.open(name="a")
+    # Without the file `clock`, the key "brief" would last for most of another minute.
+    assert_same(member.ask("dict(node.config.items())"), expected["keys"])
+    assert member.next_token("new") > expected["election"]["token"]
+
+
 @pytest.mark.slow
 def test_export_7(group):
     member = group.open()

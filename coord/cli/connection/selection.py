@@ -151,6 +151,7 @@ class Selection:
         """Connect to the member on this machine, or start a client of the endpoints in this process."""
         if not self.endpoints:
             return self.connect_member()
+        from coord._features.calls.caller import caller_of
         from coord._features.config.config_map import ConfigMap
         from coord.cli.connection import store_groups
         from coord.cli.connection.in_process import InProcessConnection, start_client
@@ -163,7 +164,7 @@ class Selection:
         is_named = self._flags.get("remote_group") or "group" in settings.sources
         if not is_named and not is_reported and (not writes or sys.stderr.isatty()):
             with suppress(CoordError):
-                if not len(ConfigMap(connection.node)):
+                if not len(ConfigMap(caller_of(connection.node))):
                     complain(f"The default group is empty in {self.store}. To use another, pass --group NAME.")
         return connection
 

@@ -20,6 +20,7 @@ from coord._backends.stores import listed_groups
 from coord._consensus.machine.state_machine import Machine
 from coord._consensus.raft.membership import membership_of
 from coord._consensus.storage.directory import StoredIdentity
+from coord._features.calls.caller import caller_of
 from coord._features.config.config_map import ConfigMap
 from coord._features.coordinator import backend_of
 from coord._features.jobs.records import timestamp
@@ -86,7 +87,7 @@ def _open(settings: Settings, timeout: float | None, *, with_state: bool = True)
         client = start_client(settings, timeout, Role.READER)
         connection = InProcessConnection.owning(client)
         with suppress(CoordError):
-            groups = groups if len(ConfigMap(client)) else cast(StoreBackend, backend_of(client)).groups()
+            groups = groups if len(ConfigMap(caller_of(client))) else cast(StoreBackend, backend_of(client)).groups()
     if settings.group in groups:
         return connection, ""
     advice = f"To use another, pass --group NAME. {listed_groups(groups)}"

@@ -52,6 +52,16 @@ def test_a_mistyped_group_is_reported_and_only_a_write_creates_it(group):
     assert (first.returncode, second.returncode, second.stderr) == (0, 0, "")
 
 
+def test_the_default_group_is_called_empty_only_without_any_key(group):
+    def complaint():
+        return run("job", "ls", "--endpoints", group.address).stderr
+
+    with coord.connect(group.address, registry=None, timeout=MAX_WAIT) as here:
+        assert "--group NAME" in complaint()
+        here.once("report", key="monday")(lambda: None)()
+        assert complaint() == ""
+
+
 def test_reads_write_nothing(group):
     def position():
         if group.deployment == "etcd":

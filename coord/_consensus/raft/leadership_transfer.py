@@ -23,6 +23,9 @@ def begin(core: RaftState, to: str | None) -> str:
     leading = core.leading
     if leading is None:
         return "not the leader"
+    voters = [name for name, member in core.membership.members.items() if member.voter]
+    if to not in (None, core.name, *voters):  # comes first, because a retry cannot help
+        return f"{to!r} is not a voter. The voters are {', '.join(voters)}"
     if leading.transfer_state is not None:
         return f"a leadership transfer to {leading.transfer_state.target} is already in progress"
     target = to if to is not None else best_target(core, leading, core.now - core.settings.election_timeout[0])
@@ -30,9 +33,6 @@ def begin(core: RaftState, to: str | None) -> str:
         return "no follower is ready to become the leader"
     if target == core.name:
         return "already the leader"
-    voters = [name for name, member in core.membership.members.items() if member.voter]
-    if target not in voters:
-        return f"{target!r} is not a voter. The voters are {', '.join(voters)}"
     leading.transfer_failure = ""
     leading.transfer_state = Transfer(target, core.now + core.settings.election_timeout[0])
     proceed(core)

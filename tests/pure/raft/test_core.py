@@ -57,6 +57,13 @@ def test_a_member_halts_if_it_sees_two_leaders_in_one_term() -> None:
         assert [type(command) for command in member.done[-1:]] == [Halt]
 
 
+def test_a_transfer_to_an_unknown_member_names_that_mistake_during_another_transfer() -> None:
+    leader = Member("a", "abc").lead()
+    assert leader.core.transfer_leadership(leader.now, "b") == ""
+    assert "'z' is not a voter" in leader.core.transfer_leadership(leader.now, "z")
+    assert "already in progress" in leader.core.transfer_leadership(leader.now, "c")
+
+
 def test_after_a_halt_nothing_is_sent_written_or_promised() -> None:
     leader = Member("a", "abc").lead()
     leader.outbox.clear()

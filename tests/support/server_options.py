@@ -32,6 +32,7 @@ _REASONS = {
     "--config": "adds hooks to gunicorn, such as one that calls `gc.freeze`",
     "--ini": "coord must find uWSGI's stop hook in a file too",
     "--emperor": "coord must not warn about the options of a vassal",
+    "--master-fifo": "coord must not warn if uWSGI can be stopped gracefully without a signal",
     "--gevent-early-monkey-patch": "coord must finish its work when its threads are greenlets",
     "--debug": "turns on Flask's reloader",
     "--reload": "turns on uvicorn's reloader",

@@ -32,6 +32,11 @@ class Exempt:
 _PROBE = "A health check reports an outage within a second, and raises no error."
 _PROBES = ["Health.alive", "Health.ready", "Health.leads", "Health.report", "Health.problems"]
 _WATCHES = ["ConfigMap.watch Watch.__enter__ Watch.__await__", "ConfigMap.watch (with a callback)", "Party.watch"]
+_PLAIN_READS = [
+    *(f"ConfigMap.{name}" for name in ("snapshot", "revision", "__getitem__", "__contains__", "__iter__", "__len__")),
+    *(f"Party.{name}" for name in ("__contains__", "__iter__", "__len__", "watch")),
+    "Counter.value",
+]
 _OBSERVE = "Election.observe Observation.__enter__ Observation.__await__"
 
 EXEMPTIONS = [
@@ -50,6 +55,12 @@ EXEMPTIONS = [
         "An async subscription opens without a timeout, so it waits for one attempt.",
         [*_WATCHES, _OBSERVE],
         forms=["async"],
+    ),
+    Exempt(
+        "outage",
+        "This backend logs the outage during its start, and a read without a timeout does not wait in a known outage.",
+        _PLAIN_READS,
+        deployments=["postgresql"],
     ),
     Exempt("interrupt", "The first call starts a campaign, which is meant to outlast it.", ["Coordinator.leader_only"]),
     Exempt("default", _PROBE, _PROBES),

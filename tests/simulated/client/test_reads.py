@@ -24,7 +24,7 @@ from support.slow import seed_parameters
 
 @pytest.mark.parametrize("seed", seed_parameters(1, 2))
 def test_reads_under_faults(seed):
-    sim = read_under_faults(seed)
+    sim = read_under_faults(seed, seconds=20)
     assert min(sim.outcomes["cached"], sim.outcomes["asked"], sim.current_reads) > 20, sim.outcomes
 
 

@@ -260,7 +260,5 @@ def refusal(request: LockRequest, reply: replies.Reply) -> CoordError:
     if to := replies.moved_to(reply):
         return moved(to)
     if replies.is_too_new(reply):
-        return CoordError(
-            f"Cannot set a ttl on lock {shown_lock(name)} until all members are upgraded. Nothing was changed."
-        )
+        return CoordError(f"Cannot set a ttl on lock {shown_lock(name)} until all members are upgraded.")
     return CoordError(f"The group rejected the request for lock {shown_lock(name)}: {reply}. Nothing was changed.")

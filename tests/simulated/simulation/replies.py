@@ -39,6 +39,8 @@ class Replies:
         self.withdrawn: set[tuple[int, int]] = set()
         #: Commands that their caller abandoned after they were sent. They may still apply, even after later commands.
         self.doubtful: set[tuple[int, int]] = set()
+        #: The term of the latest copy of each command that was rejected as too new.
+        self._too_new_in: dict[tuple[int, int], int] = {}
         truth.on_entry.append(self._on_entry)
 
     def session_in(self, payload: bytes) -> int:
@@ -56,6 +58,7 @@ class Replies:
             if outcome != (*command[1:3], (_BAD_COMMAND, f"no operation has the number {command[0]}")):
                 self._truth.fail(f"M1: entry {index}, {command}, is too new, but is answered {outcome}")
             self._truth.note("command too new")
+            self._too_new_in[command[1:3]] = batch.term
             return
         expected = model.apply(index, batch.term, batch.time, told) if told else None
         if outcome != expected:
@@ -64,7 +67,9 @@ class Replies:
         if expected is None or expected[1] == 0:
             return
         session, sequence, reply = expected
-        if (session, sequence) in self.withdrawn and reply[0] != _SESSION_ENDED:
+        # An older leader can raise the version between two copies, so the error for such a write promises nothing.
+        follows_raise = self._too_new_in.get((session, sequence)) == batch.term
+        if (session, sequence) in self.withdrawn and reply[0] != _SESSION_ENDED and not follows_raise:
             self._truth.fail(f"{command} happened at {index}; it was reported as withdrawn")
         newest = self._newest.get(session, 0)
         if reply[0] not in (_SESSION_ENDED, _STALE) and sequence > newest:

@@ -12,6 +12,7 @@ from typing import Any
 import coord
 from coord._backends.member import MemberBackend, _mint
 from coord._consensus.storage.directory import DataDirectory, open_directory
+from coord._features.calls import steps
 from coord._member.joining import Joining, others
 from real.campaigns.child import run_child
 from real.campaigns.faults.clients import Clients
@@ -44,7 +45,11 @@ class FaultyNode(coord.Node):
         super().__init__(*arguments, **settings)
         self._backend = FaultyMember(self, self._backend.config, disk)
         if lies:
-            self._caller.confirm_reads = lambda timeout: None
+            steps.confirm_reads = _confirm_nothing
+
+
+def _confirm_nothing(*arguments):
+    yield from ()
 
 
 def keep_to_proxies() -> None:

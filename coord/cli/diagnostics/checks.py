@@ -308,7 +308,9 @@ def check_free_space(setup: MemberSetup) -> Finding:
     found = f"{mib(free)} free; the log and snapshots take up to {mib(most)}"
     if free >= most:
         return Finding("room", PASSED, found, why)
-    return Finding("room", WARNING if free >= least else ERROR, found, why, "Free up space, or lower max_state_bytes.")
+    if free >= least:
+        return Finding("room", WARNING, found, why, "Free up space, or lower max_state_bytes.")
+    return Finding("room", ERROR, found, why, "Free up space.")
 
 
 _VOLATILE = ("tmpfs", "ramfs", "rootfs")

@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from coord._backends.control.client import ControlClient
+from coord._client.view import without_retry_advice
 from coord._consensus.security.keys import Keys
 from coord._consensus.storage.directory import IDENTITY, IGNORED, LOCK
 from coord._consensus.storage.files import OsFiles
@@ -177,7 +178,9 @@ def _probe_member(name: str, address: str, group: str, keys: Keys | None, timeou
             return ProbeResult(None, f"it was asked at {address}, but {client.home!r} answered instead. {cause}")
         return ProbeResult(max(times), group_number=int(client.status().cluster_id[16:], 16))
     except CoordError as error:
-        return ProbeResult(None, str(error))
+        # This client knows only one address, so it cannot speak for the whole group.
+        reason = without_retry_advice(error).replace(f"no member of group {group!r} can be reached: ", "")
+        return ProbeResult(None, reason)
     finally:
         client.stop(1.0)
 

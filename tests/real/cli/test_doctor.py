@@ -8,6 +8,7 @@ import socket
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -242,3 +243,13 @@ def test_metric_files_of_dead_processes(tmp_path: Path) -> None:
 def test_the_disk_space_includes_the_quota_of_jobs(tmp_path: Path) -> None:
     options = coord.Options(max_state_bytes=100 << 20, wal_segment_bytes=1 << 20)
     assert f"take up to {checks.mib(603 << 20)}" in checks.check_free_space(MemberSetup(str(tmp_path), options)).found
+
+
+def test_a_lower_quota_is_advised_only_if_the_log_fits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fix(free):
+        monkeypatch.setattr(checks.shutil, "disk_usage", lambda path: SimpleNamespace(free=free))
+        return checks.check_free_space(MemberSetup(str(tmp_path), options)).fix
+
+    options = coord.Options(wal_segment_bytes=1 << 20)
+    assert "max_state_bytes" in fix(3 << 20)
+    assert fix(0) == "Free up space."

@@ -81,6 +81,13 @@ def test_a_probe_that_another_member_answers_names_both_causes(trio, shared_work
     assert "address is wrong" in problem
 
 
+def test_the_probe_of_an_absent_member_does_not_blame_the_group(tmp_path):
+    address = f"ipc://{tmp_path.parent}/absent"
+    problem = probe_members({"x": address}, "trio", None, 0.5)["x"].problem
+    assert address in problem
+    assert "no member" not in problem and "retry" not in problem
+
+
 def history(trio: Trio, name: str) -> list[tuple[int, str, str]]:
     return [(change["term"], change["leader"], change["reason"]) for change in parsed("history", *trio.at(name))]
 

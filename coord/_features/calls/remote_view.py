@@ -796,7 +796,8 @@ class RemoteReader:
         found: list[tuple[str, KeyRecord]] = []
         after, revision, left = "", 0, 1
         while left:
-            answer = (self._query if after else self._read)("range", prefix, after, revision, values)
+            arguments = "range", prefix, after, revision, values
+            answer = self._query(*arguments, revision=revision) if after else self._read(*arguments)
             if answer.status == COMPACTED:
                 return None
             revision, left, rows = answer.value
@@ -819,13 +820,14 @@ class RemoteReader:
             return self._view.local_reads.read(self._query, query_name, *arguments)
         return self._query(query_name, *arguments)
 
-    def _query(self, query_name: str, *arguments: Any, optional: bool = False) -> QueryResponse:
+    def _query(self, query_name: str, *arguments: Any, optional: bool = False, revision: int = 0) -> QueryResponse:
+        """Ask the member. A query for a fixed `revision` needs no confirmation from the leader."""
         return self._view.query(
             query_name,
             *arguments,
             timeout=self._timeout,
-            linearizable=self._linearizable,
-            min_index=self._min_index,
+            linearizable=self._linearizable and not revision,
+            min_index=max(self._min_index, revision),
             optional=optional,
         )
 
@@ -880,11 +882,11 @@ class _TaskReader(RemoteReader):
             return answer
         return self._query(query_name, *arguments)
 
-    def _query(self, query_name: str, *arguments: Any, optional: bool = False) -> QueryResponse:
+    def _query(self, query_name: str, *arguments: Any, optional: bool = False, revision: int = 0) -> QueryResponse:
         answer, self._answer = self._answer, None
         if answer is None and not self._is_on_thread:
             raise _Unanswered(query_name, arguments)
-        return answer or super()._query(query_name, *arguments, optional=optional)
+        return answer or super()._query(query_name, *arguments, optional=optional, revision=revision)
 
 
 class _RemoteFollowing:

@@ -245,7 +245,7 @@ def test_group_7(group):
     expected = group.unpack(7)
     # Without a majority, only a mark in the log shows that the last write is committed.
     alone = group.start("b")
-    assert alone.ask("node.config.get('last')") == 1
+    assert alone.ask("node.config.get('last', max_age=float('inf'))") == 1
     alone.program.kill()
 
     a, b, c = group.start_all()

@@ -49,6 +49,7 @@ def test_a_run_is_cancelled_and_not_removed_after_a_failure_on_a_clock_that_is_a
 
     with pytest.raises(coord.LockLost):
         job()
+    site.group.run(0.1)  # the call does not wait for the release of a revoked hold
     assert state(site) == ("failing", "failed", 2)
     assert [(one.number, one.worker) for one in find_job(store(site), "job").attempts] == [(2, "a"), (1, "b")]
 

@@ -88,8 +88,9 @@ def moved_to(reply: Reply) -> str:
 
 def is_too_new(reply: Reply) -> bool:
     """Return whether the reply rejects a command as too new for the cluster protocol version. All releases use the same
-    text for this reply."""
-    return bool(reply[0] == BAD_COMMAND and reply[1].startswith("no operation has the number"))
+    texts for this reply."""
+    texts = "no operation has the number", "this condition cannot be used until"
+    return bool(reply[0] == BAD_COMMAND and reply[1].startswith(texts))
 
 
 def lacks_value(reply: Reply) -> bool:

@@ -797,7 +797,7 @@ class RemoteReader:
         after, revision, left = "", 0, 1
         while left:
             arguments = "range", prefix, after, revision, values
-            answer = self._query(*arguments, revision=revision) if after else self._read(*arguments)
+            answer = self._query(*arguments, confirms=False) if after else self._read(*arguments)
             if answer.status == COMPACTED:
                 return None
             revision, left, rows = answer.value
@@ -820,14 +820,14 @@ class RemoteReader:
             return self._view.local_reads.read(self._query, query_name, *arguments)
         return self._query(query_name, *arguments)
 
-    def _query(self, query_name: str, *arguments: Any, optional: bool = False, revision: int = 0) -> QueryResponse:
-        """Ask the member. A query for a fixed `revision` needs no confirmation from the leader."""
+    def _query(self, query_name: str, *arguments: Any, optional: bool = False, confirms: bool = True) -> QueryResponse:
+        """Ask the member. Pass `confirms=False` for a query at a fixed revision, which need not wait for the leader."""
         return self._view.query(
             query_name,
             *arguments,
             timeout=self._timeout,
-            linearizable=self._linearizable and not revision,
-            min_index=max(self._min_index, revision),
+            linearizable=self._linearizable and confirms,
+            min_index=self._min_index,
             optional=optional,
         )
 
@@ -882,11 +882,11 @@ class _TaskReader(RemoteReader):
             return answer
         return self._query(query_name, *arguments)
 
-    def _query(self, query_name: str, *arguments: Any, optional: bool = False, revision: int = 0) -> QueryResponse:
+    def _query(self, query_name: str, *arguments: Any, optional: bool = False, confirms: bool = True) -> QueryResponse:
         answer, self._answer = self._answer, None
         if answer is None and not self._is_on_thread:
             raise _Unanswered(query_name, arguments)
-        return answer or super()._query(query_name, *arguments, optional=optional, revision=revision)
+        return answer or super()._query(query_name, *arguments, optional=optional, confirms=confirms)
 
 
 class _RemoteFollowing:

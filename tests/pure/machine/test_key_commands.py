@@ -27,9 +27,7 @@ each = pytest.mark.parametrize("payload", [RENEW, DELETE, COMPARE], ids=commands
 @each
 def test_not_before_version_2(payload):
     machine = machine_after(PUT, version=1)
-    with pytest.raises(
-        CoordError, match="requires all members to run" if payload is not COMPARE else "until all members run"
-    ):
+    with pytest.raises(CoordError, match="requires all members to run"):
         outcome(apply(machine, payload), machine.store)
 
 

@@ -11,7 +11,7 @@ import sqlite3
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from functools import partial
 from typing import Any
 
@@ -345,7 +345,7 @@ def schedule_sets(bench: Bench, n: int) -> None:
     bench.repeat("set and remove", lambda number: (reports.set("x", NEVER), reports.remove("x")), 50)
     with bench.timed("single run", 50):
         for number in range(50):
-            reports.set(f"now-{number}", datetime.now(timezone.utc))
+            reports.set(f"now-{number}", datetime.now(UTC))
         until(lambda: len(ran) == 50, "the runs")
     bench.observe(("job", "ls"), ("job", "show", "reports", "--item", f"{bench.prefix}1"))
     bench.page("/job.json?name=reports")

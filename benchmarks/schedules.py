@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 
 from apscheduler.schedulers.background import BackgroundScheduler
@@ -74,7 +74,7 @@ def apscheduler(offset: float) -> Iterator[list[tuple[int, float]]]:
         runs.append((int(second), delay))
 
     scheduler = BackgroundScheduler(timezone="UTC")
-    first = datetime.fromtimestamp(math.floor(time.time()) + offset, timezone.utc)
+    first = datetime.fromtimestamp(math.floor(time.time()) + offset, UTC)
     scheduler.add_job(job, "interval", seconds=1, start_date=first)
     scheduler.start()
     try:

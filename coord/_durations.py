@@ -7,17 +7,15 @@ the caller's whole wait.
 from __future__ import annotations
 
 from datetime import timedelta
-from typing import TypeVar, overload
+from typing import overload
 
 from coord.errors import ConfigurationError
-
-T = TypeVar("T")
 
 
 @overload
 def in_seconds(value: float | timedelta, name: str = ...) -> float: ...
 @overload
-def in_seconds(value: T | timedelta, name: str = ...) -> T | float: ...
+def in_seconds[T](value: T | timedelta, name: str = ...) -> T | float: ...
 def in_seconds(value: object, name: str = "timeout") -> object:
     """Return a timedelta as seconds, and any other value unchanged, for the caller to validate.
 

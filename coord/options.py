@@ -15,7 +15,7 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass, fields, replace
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar
+from typing import TYPE_CHECKING, Any, Literal
 
 from coord._durations import in_seconds
 from coord.errors import ConfigurationError
@@ -56,14 +56,12 @@ _DURATIONS = (
 )
 
 if TYPE_CHECKING:
-    _Stored = TypeVar("_Stored")
-    _Passed = TypeVar("_Passed")
 
-    class _Converted(Generic[_Stored, _Passed]):
+    class _Converted[Stored, Passed]:
         """A field that is passed as one type and read as another. Type checkers infer that from a descriptor."""
 
-        def __get__(self, instance: object, owner: object) -> _Stored: ...
-        def __set__(self, instance: object, value: _Passed) -> None: ...
+        def __get__(self, instance: object, owner: object) -> Stored: ...
+        def __set__(self, instance: object, value: Passed) -> None: ...
 
     _Seconds = _Converted[float, float | timedelta]
     _SecondsRange = _Converted[tuple[float, float], tuple[float | timedelta, float | timedelta]]

@@ -219,12 +219,14 @@ def signature(prefix: str, function: Function, *, bound: bool, returns: bool = T
 
     arguments = function.args
     positional = arguments.posonlyargs + arguments.args
-    parts = list(map(show, positional, [None] * (len(positional) - len(arguments.defaults)) + arguments.defaults))
+    parts = list(
+        map(show, positional, [None] * (len(positional) - len(arguments.defaults)) + arguments.defaults, strict=True)
+    )
     if len(arguments.posonlyargs) > bound:
         parts.insert(len(arguments.posonlyargs), "/")
     if arguments.vararg or arguments.kwonlyargs:
         parts.append("*" + (show(arguments.vararg) if arguments.vararg else ""))
-    parts += map(show, arguments.kwonlyargs, arguments.kw_defaults)
+    parts += map(show, arguments.kwonlyargs, arguments.kw_defaults, strict=True)
     if arguments.kwarg:
         parts.append("**" + show(arguments.kwarg))
     parts = parts[bound:]

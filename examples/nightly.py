@@ -9,7 +9,7 @@ import os
 import subprocess
 import sys
 import time
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 import coord
 
@@ -54,7 +54,7 @@ def main() -> None:
         wait_for_report()
 
         make_report = declare_report()
-        due = datetime(2026, 1, 1, tzinfo=timezone.utc)
+        due = datetime(2026, 1, 1, tzinfo=UTC)
         while make_report.run(due=due).outcome == "busy":  # a scheduled run holds the job's lock
             time.sleep(0.1)
         print("the same backfill again:", make_report.run(due=due).outcome, flush=True)

@@ -4,7 +4,7 @@ The function is declared in code, and the timetables are stored in the group. Ea
 and pause.
 """
 
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 import coord
 
@@ -20,7 +20,7 @@ with coord.from_env(data_dir="shared") as here:
     print("the next report for acme is due", report.items()["acme"].next_due)
 
     # A datetime runs once, and the item is deleted when the run has succeeded.
-    report.set("globex", datetime.now(timezone.utc) + timedelta(seconds=1))
+    report.set("globex", datetime.now(UTC) + timedelta(seconds=1))
     while "globex" in report.items():
         here.wait(0.1)
     report.remove("acme")

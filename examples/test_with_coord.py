@@ -26,7 +26,7 @@ def make_report(node: coord.Node, day: str, report: Callable[[], None]) -> bool:
     """Make the report for `day`. Return False if another worker has claimed it, or the claim could not be confirmed."""
     try:
         node.config.compare_and_set(f"reports/{day}", node.name, revision=coord.ABSENT)
-    except (coord.Conflict, coord.Unavailable):
+    except coord.Conflict, coord.Unavailable:
         return False
     except coord.OutcomeUnknown:
         # The claim may have been written, or may still be written later. Skip the report to avoid making it twice.

@@ -7,6 +7,7 @@ loops, so `/metrics` responds even while a loop is stuck.
 from __future__ import annotations
 
 import logging
+import threading
 import weakref
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
@@ -20,7 +21,6 @@ from prometheus_client.multiprocess import MultiProcessCollector
 from prometheus_client.registry import Collector
 
 from coord._platform.interrupts import call_locked
-from coord._platform.mutexes import new_rlock
 from coord.metrics.families import FAMILIES, Family, Key
 from coord.metrics.siblings import SiblingSource
 
@@ -140,7 +140,7 @@ def _family(name: str, family: Family, numbers: Mapping[Key, float]) -> Metric:
 
 
 #: Reentrant, because a signal handler may stop a node while the interrupted thread is starting or stopping it.
-_lock = new_rlock()
+_lock = threading.RLock()
 _collectors: weakref.WeakKeyDictionary[CollectorRegistry, NodeCollector] = weakref.WeakKeyDictionary()
 #: Maximum time in seconds that a running thread is expected to hold a registry's lock.
 _BUSY_SECONDS = 1.0

@@ -17,7 +17,6 @@ from coord._logs.logs import Log
 from coord._logs.warn_once import WarnOnce
 from coord._platform import forks
 from coord._platform.interrupts import reraise_interrupt
-from coord._platform.mutexes import new_rlock
 from coord.errors import ConfigurationError
 from coord.metrics import multiprocess_files, siblings
 from coord.metrics.default_registry import Unset
@@ -226,7 +225,7 @@ class _RetriedPort:
         self._waiting = True
         self._failures = 0
         self._warning = WarnOnce()
-        self._lock = new_rlock()
+        self._lock = threading.RLock()
 
     def listen(self) -> None:
         """Try to start the server, unless it has already been started."""

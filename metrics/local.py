@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import os
+import threading
 from collections.abc import Callable
 
 from coord._platform.clock import clock
 from coord._platform.interrupts import call_locked
-from coord._platform.mutexes import new_lock
 from coord.metrics.by_name import MetricsReader, PerNameTotals, with_labels
 from coord.metrics.families import Key
 from coord.metrics.names import MemoryNameStore, Table
@@ -24,7 +24,7 @@ class LocalSource:
         self._reader = reader
         self._names = MemoryNameStore()
         self._totals = PerNameTotals(reader, self._names)
-        self._updating = new_lock()
+        self._updating = threading.Lock()
         self._pid = os.getpid()
         self.on_read: Callable[[], None] = lambda: None
 

@@ -82,7 +82,7 @@ class NodeFiles:
                     try:
                         stack.enter_context(_locked(path.with_suffix(".lock")))
                         file = stack.enter_context(_open_counters(path))
-                    except (BlockingIOError, PermissionError):
+                    except BlockingIOError, PermissionError:
                         continue  # another process is writing, or another user owns the file
                     except OSError:
                         break  # the file system may not support locks

@@ -4,16 +4,15 @@ A line that ignores an error is a mistake that mypy must report, because strict 
 """
 
 import asyncio
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
+from typing import assert_type
 from zoneinfo import ZoneInfo
-
-from typing_extensions import assert_type
 
 import coord
 import coord.aio
 
 MINUTE = timedelta(minutes=1)
-NOW = datetime.now(timezone.utc)
+NOW = datetime.now(UTC)
 
 options = coord.Options(session_ttl=MINUTE, heartbeat=0.1, election_timeout=(timedelta(seconds=1), 2))
 assert_type(options.session_ttl, float)
@@ -120,7 +119,7 @@ def report(due: datetime, hold: coord.Hold) -> int:
     return 0
 
 
-@here.schedule("y", "@daily", tz=timezone.utc)
+@here.schedule("y", "@daily", tz=UTC)
 def tidy() -> None:
     pass
 
@@ -275,7 +274,7 @@ async def awaited(billing: Billing) -> coord.aio.AsyncJob[int]:
 
 @here.schedule_set("reports", max_running=2, retry=MINUTE)
 def reports(item: str, due: datetime) -> None:
-    reports.set(item, due + MINUTE, tz=timezone.utc)
+    reports.set(item, due + MINUTE, tz=UTC)
     reports.set(42, "@daily")  # type: ignore[arg-type]
     reports.pause(item, MINUTE)
     assert_type(reports, coord.ScheduleSet)

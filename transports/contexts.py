@@ -9,7 +9,6 @@ import threading
 
 import zmq
 
-from coord._platform.mutexes import new_lock
 from coord.transports.descriptor_limit import CONTEXT, check_free_descriptors
 from coord.transports.zmq_descriptors import TrackedContext
 
@@ -23,7 +22,7 @@ class _SharedContext:
     """The reference-counted libzmq context that all client transports in a process share."""
 
     def __init__(self) -> None:
-        self._lock = new_lock()
+        self._lock = threading.Lock()
         self._context: zmq.Context[zmq.Socket[bytes]] | None = None
         self._users = 0
 

@@ -57,7 +57,7 @@ class _ListeningSocket:
     def _accept(self, listener: socket.socket) -> None:
         try:
             connected = owned_socket(lambda: listener.accept()[0])
-        except (BlockingIOError, ConnectionAbortedError):
+        except BlockingIOError, ConnectionAbortedError:
             return
         except OSError as error:
             # Closing tells the waiting peers to try again, and keeps the loop from spinning until `rebind`.

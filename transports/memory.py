@@ -16,7 +16,6 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 
-from coord._platform.mutexes import new_rlock
 from coord._platform.statements import InterruptSafeCondition
 from coord.errors import ConfigurationError
 from coord.transports.base import DOWN, GONE, PAUSED, PROCESS_PAUSED, UNREACHABLE, UP, Arrival, PeerEvent
@@ -69,7 +68,7 @@ class MemoryNetwork:
         assert queue_frames > 0
         assert gone_delay >= 0
         #: Held by every method; a MemoryTransport sleeps on it.
-        self.lock = new_rlock()
+        self.lock = threading.RLock()
         self.dropped = dict.fromkeys(NETWORK_REASONS, 0)
         self._seed = seed
         self._faults = faults if faults is not None else LinkFaults()

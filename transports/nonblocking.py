@@ -43,7 +43,7 @@ def find(library: str | None, name: str) -> Any:
         return None
     try:
         return ctypes.PyDLL(library)[name]
-    except (AttributeError, OSError):
+    except AttributeError, OSError:
         return None
 
 

@@ -19,7 +19,6 @@ from typing import Any
 from coord._platform.green_threads import is_gevent_patched
 from coord._platform.polling import CAN_POLL_PIPES, READABLE, new_poll
 from coord._platform.posix import os
-from coord._platform.sockets import socket_pair
 from coord.transports import nonblocking
 
 _ONE = (1).to_bytes(8, sys.byteorder)
@@ -161,7 +160,7 @@ class _SocketEnds:
     _pair: tuple[socket.socket, ...] = ()
 
     def __init__(self) -> None:
-        reader, writer = self._pair = socket_pair()
+        reader, writer = self._pair = socket.socketpair()
         reader.setblocking(False)
         writer.setblocking(False)
         if writer.family in (socket.AF_INET, socket.AF_INET6):

@@ -20,7 +20,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - name: Check that the tag matches the version
         run: |
           version=$(python -c 'import runpy; print(runpy.run_path("coord/_version.py")["__version__"])')

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import threading
 from collections.abc import Callable, Iterable
 
 from coord._consensus.machine.cluster_clock import NANOSECONDS
@@ -19,7 +20,6 @@ from coord._member.replica import Replica
 from coord._platform import process_locks
 from coord._platform.clock import clock
 from coord._platform.interrupts import ignoring
-from coord._platform.mutexes import new_lock
 
 #: Seconds for which a member may still renew leases, until it notices that its directory is gone.
 _DETECTION_SECONDS = 1.0
@@ -67,7 +67,7 @@ class ClientMarker:
         #: The live sessions of those clients. A client that has lost its connection still has its lease.
         self._sessions: dict[int, SessionRecord] = {}
         #: The loop may outlive a stop that has timed out, and must then not write to the closed file.
-        self._lock = new_lock()
+        self._lock = threading.Lock()
         self._is_finished = False
 
     def before_reply(self, client: AttachedClient) -> None:

@@ -8,7 +8,6 @@ group.
 from __future__ import annotations
 
 import random
-import threading
 import time
 
 from coord._backends import presence
@@ -17,14 +16,9 @@ from coord._backends.host import Host, HostSelector
 from coord._consensus.storage.directory import is_locked
 from coord._consensus.wire.client_messages import Declined
 from coord._durations import deadline_after, time_left
-from coord._logs.logs import blocking_logger
 from coord._platform.clock import clock
-from coord._platform.spawn import SpawnError
 from coord._platform.threads import is_awaited
 from coord.errors import CoordError
-
-#: `Log` needs a new thread, which an exit handler may be unable to start.
-_log = blocking_logger("coord.host")
 
 #: The member's process waits this long for the host's other processes to start their stops. A server signals its
 #: workers at about the same time, and without the wait each of them would take the member over in turn.
@@ -74,32 +68,12 @@ class ElasticHost(Host):
                     return
             elif in_use or self.problem is not None or presence.has_left(self._path):
                 return
-            elif not is_locked(self._path) and not _can_start_threads():
-                finished = self._leave_in_helper(deadline)
-                if finished:
-                    return
             time.sleep(presence.POLL_SECONDS)
-
-    def _leave_in_helper(self, deadline: float) -> bool:
-        """Leave the group from a helper process. Return False if another process started the member first."""
-        helper = Helper(self._wanted.name, self._attach, self._wanted.config)
-        try:
-            if not self._check_directory_lost():
-                helper.start_and_stop(deadline - clock())
-        except (CoordError, SpawnError) as error:
-            if isinstance(error, CoordError) and self._is_transient(error):
-                return False
-            _log.warning(
-                "%s: cannot leave the group, because the member failed to restart: %s. It will be replaced after a "
-                "timeout. Call stop() before the interpreter exits.",
-                *(helper.name, error),
-            )
-        return True
 
     @property
     def expects_member(self) -> bool:
         # Also called on the client's thread, but it reads the disk only while this process stops.
-        return super().expects_member and not self._is_finished() and (not self._stopping or _can_start_threads())
+        return super().expects_member and not self._is_finished()
 
     def _is_finished(self) -> bool:
         """Return whether this process is stopping and no longer needs to start the member."""
@@ -109,7 +83,7 @@ class ElasticHost(Host):
 
     def _attempt(self, timeout: float, made: Helper | None = None) -> bool:
         # The lock first: a member that leaves updates the directory before it releases the lock.
-        if self._stopping and (is_locked(self._path) or self._is_finished() or not _can_start_threads()):
+        if self._stopping and (is_locked(self._path) or self._is_finished()):
             return False
         return super()._attempt(timeout, made)
 
@@ -155,12 +129,3 @@ class ElasticSelector(HostSelector):
     def why_not_ready(self) -> str:
         # A roll-out must wait for a joining member, even if its workers can already use the other members.
         return self.refusal.reason if self.refusal is not None and not self.refusal.spare else ""
-
-
-def _can_start_threads() -> bool:
-    """Return False if no thread can be started, as in the exit handlers of early releases of Python 3.12."""
-    try:
-        threading.Thread(name="coord-probe", daemon=True).start()
-    except RuntimeError:
-        return False
-    return True

@@ -166,7 +166,7 @@ def _how_to_match_peers(name: str, data_dir: str | None) -> str:
     """Return the remedy for a name that the peers lack. Only the data directory shows which of the two is wrong."""
     try:
         stored = None if data_dir is None else read_identity(OsFiles(), data_dir)
-    except (OSError, DamagedIdentity, IdentityError):
+    except OSError, DamagedIdentity, IdentityError:
         stored = None
     if stored is None:
         return "Correct the name, or include all members in peers=."

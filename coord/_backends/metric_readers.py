@@ -259,7 +259,7 @@ class ClientReader(WorkerReader):
                 store.read(expired_pause_path(name), False)
             if isinstance(key := store.read(NEWEST + name, False)[0], str):
                 store.read(record_path(name, key), False)
-        except (Unavailable, QueueFull, ClosedError):
+        except Unavailable, QueueFull, ClosedError:
             self._loaded.discard(name)
         except (CoordError, ValueError) as error:
             _log.info("Cannot read the record of job %r for the metrics: %s", name, error)

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 import re
-import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, fields, replace
@@ -281,14 +280,12 @@ _KINDS: dict[type, str] = {bool: "true or false", int: "an integer", str: "a str
 
 
 def _load_toml(path: str) -> dict[str, Any]:
-    if sys.version_info >= (3, 11):
-        with forks.importing("tomllib"):
-            import tomllib
+    with forks.importing("tomllib"):
+        import tomllib
 
-        try:
-            return tomllib.loads(decode(read_bytes(path)))
-        except OSError as error:
-            raise ConfigurationError(f"{path} cannot be read: {error.strerror}") from error
-        except (ValueError, RecursionError) as error:
-            raise ConfigurationError(f"{path} is not valid TOML: {error}") from error
-    raise ConfigurationError(f"Reading {path} needs Python 3.11 or later. Use flags or environment variables instead.")
+    try:
+        return tomllib.loads(decode(read_bytes(path)))
+    except OSError as error:
+        raise ConfigurationError(f"{path} cannot be read: {error.strerror}") from error
+    except (ValueError, RecursionError) as error:
+        raise ConfigurationError(f"{path} is not valid TOML: {error}") from error

@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 from collections import Counter
-from typing import Generic, TypeVar
 
 from coord._client.proposals import Proposal
 from coord._consensus.machine import fields
 from coord._consensus.machine.commands import DELETE, DELETE_PREFIX, PUT, TRANSACTION
 
-T = TypeVar("T")
 
-
-class PrefixIndex(Generic[T]):
+class PrefixIndex[T]:
     """An index of items by key prefix. Only one thread modifies the index, but any thread may search it."""
 
     def __init__(self) -> None:

@@ -20,13 +20,12 @@ from functools import partial
 
 from coord._platform import forks
 from coord._platform.clock import clock
-from coord._platform.mutexes import new_lock
 from coord.transports.dialer import Dialer
 from coord.transports.poller import Poller
 
 #: A generator that runs a loop. After each iteration, it yields the seconds that it wants to sleep in its transport's
 #: `poll`, and receives the seconds that it is allowed to sleep.
-Iterations = Generator[float, float, None]
+Iterations = Generator[float, float]
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -48,7 +47,7 @@ class Guest:
 class _SharedThread:
     def __init__(self) -> None:
         #: Guards `poller` and `arrivals`.
-        self.lock = new_lock()
+        self.lock = threading.Lock()
         #: The poller that the thread sleeps in, or None if there is no shared thread.
         self.poller: Poller | None = None
         self.arrivals: deque[Guest] = deque()

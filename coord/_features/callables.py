@@ -409,7 +409,7 @@ def ignoring_arguments(hook: Callable[..., Any]) -> Callable[..., object]:
     if any(one.kind in _POSITIONAL for one in declared.parameters.values()) or _takes_other_positions(hook, declared):
         return hook
 
-    # Not a subclass of `partial`: inside another `partial`, Python 3.14 would bypass its `__call__`.
+    # Not a subclass of `partial`: inside another `partial`, Python would bypass its `__call__`.
     def call(*ignored: object) -> object:
         return hook()
 

@@ -7,7 +7,7 @@ dependencies and its response model there, so a lost annotation can skip an auth
 from __future__ import annotations
 
 import inspect
-import sys
+from annotationlib import Format, get_annotations
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from inspect import Parameter, Signature, signature, unwrap
@@ -16,17 +16,11 @@ from typing import Any, ForwardRef, get_type_hints
 
 from coord._features.usage.callbacks import implementation
 
-if sys.version_info >= (3, 14):
-    from annotationlib import Format, get_annotations
-
 
 def signature_of(fn: Callable[..., Any], *, follow_wrapped: bool = True) -> Signature:
     """Return the signature of `fn`. Its annotations may have names that exist only for type checkers."""
     try:
-        if sys.version_info >= (3, 14):
-            # Strings would lose the names that are local to an application factory.
-            return signature(fn, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF)
-        return signature(fn, follow_wrapped=follow_wrapped)
+        return signature(fn, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF)
     except ValueError:
         # Some built-in functions have no signature.
         return signature(lambda *arguments, **keywords: None)
@@ -93,15 +87,11 @@ def hide_annotations(wrapper: Any, fn: Callable[..., Any], hidden: Collection[st
     def shown(annotations: dict[str, Any]) -> dict[str, Any]:
         return {name: annotation for name, annotation in annotations.items() if name not in hidden}
 
-    if sys.version_info >= (3, 14):
+    def annotate(requested: int, /) -> dict[str, Any]:
+        if requested != Format.VALUE:
+            return shown(get_annotations(fn, format=Format(requested)))
+        # Only the undefined name of a shown parameter may raise NameError.
+        found = shown(get_annotations(fn, format=Format.FORWARDREF))
+        return shown(get_annotations(fn)) if any(isinstance(one, ForwardRef) for one in found.values()) else found
 
-        def annotate(requested: int, /) -> dict[str, Any]:
-            if requested != Format.VALUE:
-                return shown(get_annotations(fn, format=Format(requested)))
-            # Only the undefined name of a shown parameter may raise NameError.
-            found = shown(get_annotations(fn, format=Format.FORWARDREF))
-            return shown(get_annotations(fn)) if any(isinstance(one, ForwardRef) for one in found.values()) else found
-
-        wrapper.__annotate__ = annotate
-    else:
-        wrapper.__annotations__ = shown(wrapper.__annotations__)
+    wrapper.__annotate__ = annotate

@@ -12,7 +12,7 @@ cannot check whether it is a supplied one. A job may get two parameters, so not 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeAlias, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, TypeVarTuple, overload
 
 from coord._consensus.machine.values import Value
 from coord._features.elections.leadership import Leadership
@@ -27,29 +27,28 @@ Updated = TypeVar("Updated", bound=Value)
 #: The result of a skipped call: None, or NoReturn if the decorator never skips a call.
 Skipped = TypeVar("Skipped", covariant=True)
 
+#: The defaults allow `Job` and `Job[int]`.
+JobResult = TypeVar("JobResult", covariant=True, default=Any)
+JobParameters = ParamSpec("JobParameters", default=...)
+Types = TypeVarTuple("Types")
+
 if TYPE_CHECKING:
-    import typing_extensions as extensions
 
-    #: The defaults allow `Job` and `Job[int]`.
-    JobResult = extensions.TypeVar("JobResult", covariant=True, default=Any)
-    JobParameters = extensions.ParamSpec("JobParameters", default=...)
-    Types = extensions.TypeVarTuple("Types")
-
-    class Positional(Protocol[P, T_co, extensions.Unpack[Types]]):
+    class Positional(Protocol[P, T_co, *Types]):
         """A function that can be called without keywords. It must match both overloads."""
 
         @overload
         def __call__(self, *arguments: P.args, **keywords: P.kwargs) -> T_co: ...
         @overload
-        def __call__(self, *arguments: extensions.Unpack[Types]) -> object: ...
+        def __call__(self, *arguments: *Types) -> object: ...
 
-    class Method(Protocol[P, T_co, extensions.Unpack[Types]]):
+    class Method(Protocol[P, T_co, *Types]):
         """A `Positional` whose first parameter is named `self`. `P` has the other parameters."""
 
         @overload
         def __call__(this, self: Any, *arguments: P.args, **keywords: P.kwargs) -> T_co: ...
         @overload
-        def __call__(self, *arguments: extensions.Unpack[Types]) -> object: ...
+        def __call__(self, *arguments: *Types) -> object: ...
 
     class ClassMethod(Protocol[T_co]):
         def __call__(self, cls: Any, *rest: Any, **keywords: Any) -> T_co: ...
@@ -83,7 +82,7 @@ if TYPE_CHECKING:
         def __call__(self, a: Any, b: Any, c: Any, d: Any, /, key: Any, *rest: Any, **keywords: Any) -> T_co: ...
 
     #: A function that takes an `S` as one of its first eight parameters. `Leadership` also matches a `Hold`.
-    Takes: TypeAlias = (
+    type Takes[S, T] = (
         Callable[Concatenate[S, ...], T]
         | Callable[Concatenate[Any, S, ...], T]
         | Callable[Concatenate[Any, Any, S, ...], T]
@@ -93,8 +92,6 @@ if TYPE_CHECKING:
         | Callable[Concatenate[Any, Any, Any, Any, Any, Any, S, ...], T]
         | Callable[Concatenate[Any, Any, Any, Any, Any, Any, Any, S, ...], T]
     )
-else:
-    JobResult, JobParameters = T_co, P
 
 
 class Decorator(Protocol[Skipped]):
@@ -107,7 +104,7 @@ class Decorator(Protocol[Skipped]):
     @overload
     def __call__(self, fn: Takes[Leadership, T], /) -> Callable[..., T | Skipped]: ...
     @overload
-    def __call__(self, fn: Positional[P, T, extensions.Unpack[Types]], /) -> Callable[P, T | Skipped]: ...
+    def __call__(self, fn: Positional[P, T, *Types], /) -> Callable[P, T | Skipped]: ...
     @overload
     def __call__(self, fn: Callable[..., T], /) -> Callable[..., T | Skipped]: ...
 
@@ -124,9 +121,7 @@ class AsyncDecorator(Protocol[Skipped]):
     @overload
     def __call__(self, fn: Takes[Leadership, Awaitable[T]], /) -> Callable[..., Coroutine[Any, Any, T | Skipped]]: ...
     @overload
-    def __call__(
-        self, fn: Positional[P, Awaitable[T], extensions.Unpack[Types]], /
-    ) -> Callable[P, Coroutine[Any, Any, T | Skipped]]: ...
+    def __call__(self, fn: Positional[P, Awaitable[T], *Types], /) -> Callable[P, Coroutine[Any, Any, T | Skipped]]: ...
     @overload
     def __call__(self, fn: Callable[..., Awaitable[T]], /) -> Callable[..., Coroutine[Any, Any, T | Skipped]]: ...
 
@@ -141,7 +136,7 @@ class LeaderDecorator(Protocol[Skipped]):
     @overload
     def __call__(self, fn: Takes[Leadership, T], /) -> Callable[..., T | Skipped]: ...
     @overload
-    def __call__(self, fn: Positional[P, T, extensions.Unpack[Types]], /) -> Callable[P, T | Skipped]: ...
+    def __call__(self, fn: Positional[P, T, *Types], /) -> Callable[P, T | Skipped]: ...
     @overload
     def __call__(self, fn: Callable[..., T], /) -> Callable[..., T | Skipped]: ...
 
@@ -158,8 +153,6 @@ class AsyncLeaderDecorator(Protocol[Skipped]):
     @overload
     def __call__(self, fn: Takes[Leadership, Awaitable[T]], /) -> Callable[..., Coroutine[Any, Any, T | Skipped]]: ...
     @overload
-    def __call__(
-        self, fn: Positional[P, Awaitable[T], extensions.Unpack[Types]], /
-    ) -> Callable[P, Coroutine[Any, Any, T | Skipped]]: ...
+    def __call__(self, fn: Positional[P, Awaitable[T], *Types], /) -> Callable[P, Coroutine[Any, Any, T | Skipped]]: ...
     @overload
     def __call__(self, fn: Callable[..., Awaitable[T]], /) -> Callable[..., Coroutine[Any, Any, T | Skipped]]: ...

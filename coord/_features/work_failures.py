@@ -7,6 +7,7 @@ That also holds if the work was removed. No retry delay depends on a record.
 from __future__ import annotations
 
 import math
+import threading
 from contextlib import suppress
 
 from coord._client.loop import Loop
@@ -17,7 +18,6 @@ from coord._features.jobs.stacks import describe, traceback_of
 from coord._features.locks.hold_state import request_of
 from coord._logs.logs import Log
 from coord._platform.interrupts import ignoring
-from coord._platform.mutexes import new_lock
 from coord._process.exit_requests import is_clean_exit
 from coord._records.job_attempts import stored_error, stored_traceback
 from coord._records.stored_values import text_in
@@ -139,7 +139,7 @@ class _Writer:
     def __init__(self) -> None:
         #: The type of the last error that was logged since a write succeeded.
         self.logged: type[CoordError] | None = None
-        self._lock = new_lock()
+        self._lock = threading.Lock()
         self._bursts: dict[Work, WorkFailure] = {}
 
     def starts_burst(self, work: Work, failure: WorkFailure) -> bool:

@@ -25,7 +25,6 @@ from coord._logs.warn_once import WarnOnce
 from coord._platform import forks
 from coord._platform.forks import ForkGuard
 from coord._platform.interrupts import Mutex, acquire_into, ignoring, interrupt_in
-from coord._platform.mutexes import new_lock
 from coord._text.strings import printable, printable_lines
 
 #: Maximum number of queued messages. Further messages are dropped and counted.
@@ -101,8 +100,7 @@ class Log:
         trace: TracebackType | None = None,
     ) -> None:
         logger = self._logger
-        # The logger's own check may wait for the global lock of `logging`. Before Python 3.13, an interrupt during
-        # a fork leaves that lock held forever.
+        # The logger's own check may wait for the global lock of `logging`, which this thread must never do.
         if level < logger.getEffectiveLevel() or level <= logger.manager.disable:
             return
         if logger.disabled:
@@ -192,7 +190,7 @@ class _Writer:
     def _reset(self) -> None:
         self._pid = os.getpid()
         #: Taken by the thread that starts the writing thread, and released by the writing thread when it ends.
-        self._writing = new_lock()
+        self._writing = threading.Lock()
         #: A handler holds its stream's lock while it writes. A child forked then would deadlock on that stream.
         self._handling = ForkGuard()
         self._ident = 0
@@ -236,7 +234,7 @@ class _Writer:
                 with ignoring(RuntimeError):
                     if forks.embedder is None or not forks.embedder.forks_without_hooks():
                         # As in `acquire_into`, no signal handler can run between the start and its record.
-                        started.extend(map(_thread.start_new_thread, [self._run], [(writing,)]))
+                        started.extend(map(_thread.start_new_thread, [self._run], [(writing,)], strict=True))
                         return
                 # Without a thread, risk a slow handler. Otherwise even the reports of the thread limit would be lost.
                 with ignoring(Exception):  # a failing handler must not stop the member

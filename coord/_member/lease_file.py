@@ -86,7 +86,7 @@ def read_leases(directory: str) -> RecordedLeases:
     try:
         boot, *times = read_bytes(os.path.join(directory, _FILE), _FILE_BYTES).decode().split()
         until, undelayed = map(float, times)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return RecordedLeases()
     now = clock()
     # Programs from before the last reboot have ended.

@@ -4,18 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import wraps
-from typing import ParamSpec, TypeVar
 
 from coord._logs.logs import Log
 from coord._logs.warn_once import WarnOnce
 
 _log = Log("coord.host")
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
-
-def optional(function: Callable[P, T]) -> Callable[P, T | None]:
+def optional[**P, T](function: Callable[P, T]) -> Callable[P, T | None]:
     """Make `function` return None instead of raising, so that its query times out. Logs each type of exception once."""
     warned = WarnOnce()
 

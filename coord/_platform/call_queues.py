@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import threading
 from collections import deque
 from collections.abc import Callable, Hashable
 from concurrent.futures import Future
@@ -10,7 +11,6 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
-from coord._platform.mutexes import new_rlock
 from coord.errors import Unavailable
 
 T = TypeVar("T")
@@ -51,7 +51,7 @@ class CallQueues:
         self._reset()
 
     def _reset(self) -> None:
-        self._lock = new_rlock()
+        self._lock = threading.RLock()
         self._queues: dict[Hashable, _Queue] = {}
         self._pid = os.getpid()
 

@@ -13,12 +13,7 @@ _PR_SET_PDEATHSIG = 1
 
 
 def has_ended(process: subprocess.Popen[bytes]) -> bool:
-    """Return whether the process has exited. The process is not reaped, so its PID cannot be reused yet.
-
-    On macOS with Python before 3.13, `os.waitid` is unavailable and the process is reaped.
-    """
-    if not hasattr(os, "waitid"):
-        return process.poll() is not None
+    """Return whether the process has exited. The process is not reaped, so its PID cannot be reused yet."""
     return os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None
 
 
@@ -31,7 +26,7 @@ def parent_exit_hook(parent: int) -> Callable[[], None] | None:
             import ctypes  # optional in some Python builds
 
         prctl = ctypes.CDLL(None).prctl
-    except (ImportError, AttributeError, OSError):
+    except ImportError, AttributeError, OSError:
         return None  # the watchdog still kills the command
 
     def arrange() -> None:

@@ -54,8 +54,6 @@ def _receives_sigchld() -> bool:
 
 
 def _has_children() -> bool:
-    if not hasattr(os, "waitid"):  # macOS before Python 3.13
-        return True
     try:
         os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)  # reaps nothing
     except ChildProcessError:

@@ -15,8 +15,7 @@ from functools import partial
 #: not a Python function, for speed, because every loop iteration calls it.
 clock: Callable[[], float]
 if sys.platform == "win32":
-    # Before Python 3.13, `time.monotonic` advances in steps of 16 ms. Since then, it reads this same counter.
-    clock = time.perf_counter
+    clock = time.monotonic
 else:
     # CLOCK_BOOTTIME on Linux and CLOCK_MONOTONIC on macOS advance during a suspend. `time.monotonic` does not.
     clock = partial(time.clock_gettime, getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))

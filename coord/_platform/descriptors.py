@@ -12,7 +12,6 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from coord._platform import files, forks
-from coord._platform.sockets import socket_pair
 
 #: The owners with open file descriptors. A lock may be left open on purpose, so they are referenced strongly.
 _owners: set[Descriptors] = set()
@@ -80,7 +79,7 @@ def owned_socket(make: Callable[[], socket.socket]) -> socket.socket:
 def owned_socket_pair() -> tuple[socket.socket, socket.socket]:
     """Create a socket pair like `socket.socketpair`. Every forked child closes both sockets."""
     with forks.postponed():
-        one, other = socket_pair()
+        one, other = socket.socketpair()
         return owned_socket(lambda: one), owned_socket(lambda: other)
 
 

@@ -5,11 +5,9 @@ from __future__ import annotations
 import math
 import threading
 from collections.abc import Callable
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from coord._platform.threads import join
-
-T = TypeVar("T")
 
 
 class DnsAnswer(NamedTuple):
@@ -23,7 +21,7 @@ class DnsAnswer(NamedTuple):
     resolved_at: float = -math.inf
 
 
-class Lookup(Generic[T]):
+class Lookup[T]:
     """One call of `query` on a daemon thread, which then calls `notify` and ends.
 
     A lookup cannot be interrupted, so there is nothing to close. In a forked child, a pending lookup has failed.

@@ -21,14 +21,11 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext, supp
 from functools import partial
 from itertools import repeat
 from operator import methodcaller
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from coord._platform import gil
 from coord._platform.interrupts import Mutex, acquire_into, call_locked
 from coord._platform.modules import imported
-from coord._platform.mutexes import new_rlock
-
-T = TypeVar("T")
 
 #: Maximum time in seconds that a fork waits for each lock. The thread that holds the lock may be stuck in disk I/O.
 _LOCK_WAIT_SECONDS = 1.0
@@ -59,7 +56,7 @@ class Embedder(Protocol):
 embedder: Embedder | None = None
 
 
-class WeakOrderedSet(Generic[T]):
+class WeakOrderedSet[T]:
     """An insertion-ordered set of weak references. Unlike a `WeakSet`, it can be modified while a thread iterates."""
 
     def __init__(self) -> None:
@@ -99,7 +96,7 @@ class ForkGuard:
 
     def __init__(self) -> None:
         # Re-entrant: a signal handler may have interrupted the thread that holds it.
-        self.lock = new_rlock()
+        self.lock = threading.RLock()
         _guarded.add(self)
 
 
@@ -202,8 +199,7 @@ def _reinitialize_interpreter() -> None:
         from ctypes import pythonapi  # no other thread exists here
 
         after_fork_in_child = pythonapi.PyOS_AfterFork_Child
-        if sys.version_info >= (3, 13):
-            pythonapi.PyOS_BeforeFork()  # the next call aborts unless this one has taken the import lock
+        pythonapi.PyOS_BeforeFork()  # the next call aborts unless this one has taken the import lock
         after_fork_in_child()
 
 
@@ -278,7 +274,7 @@ def _after_fork_in_child() -> None:
     _taken.clear()
     gil.forget_all()
     for guard in (*_guarded.all(), _imports):
-        guard.lock = new_rlock()
+        guard.lock = threading.RLock()
     started = _started.all()
     _started.clear()
     errors = []

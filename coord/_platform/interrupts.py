@@ -7,8 +7,8 @@ If code on the caller's thread catches OSError or Exception without re-raising i
 use `ignoring`. The interrupt then takes the same path as a KeyboardInterrupt.
 
 An interrupt can also arrive between `lock.acquire()` and the following `try`, and leave the lock held forever. Code on
-the caller's thread must therefore use `with lock`, or `call_locked` if it needs a timeout. Python 3.14 has the same gap
-at the start of a `with` block, unless the lock comes from `coord._platform.mutexes`.
+the caller's thread must therefore use `with lock`, or `call_locked` if it needs a timeout. gevent's locks run Python
+code of their own, so an interrupt can leave them held even then.
 """
 
 from __future__ import annotations
@@ -84,7 +84,7 @@ def _is_from_handler(error: BaseException) -> bool:
     # `signal.getsignal`, this also finds a handler that is wrapped or has uninstalled itself.
     callers: set[int] = set()
     for frame, _ in walk_tb(error.__traceback__):
-        # The first frame has caught the error. Before Python 3.13, reading its locals would create a reference cycle.
+        # The first frame has caught the error, so it is not a handler.
         arguments = _arguments(frame) if callers else []
         if any(isinstance(number, int) and id(then) in callers for number, then in pairwise(arguments)):
             return True
@@ -95,7 +95,7 @@ def _is_from_handler(error: BaseException) -> bool:
 def _arguments(frame: FrameType) -> list[object]:
     try:
         names, starred, _, values = inspect.getargvalues(frame)
-    except (AttributeError, IndexError, TypeError):  # a compiled function's frame may not describe its arguments
+    except AttributeError, IndexError, TypeError:  # a compiled function's frame may not describe its arguments
         return []
     rest = values.get(starred or "")
     return [*map(values.get, names), *(rest if type(rest) is tuple else ())]

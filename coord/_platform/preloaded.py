@@ -8,5 +8,5 @@ import encodings.utf_8_sig  # noqa: F401  # for settings files and password file
 import traceback
 import unicodedata  # noqa: F401  # for a traceback through a line that is not ASCII
 
-# Since Python 3.13, the first spelling suggestion in a traceback imports a module.
+# The first spelling suggestion in a traceback imports a module.
 traceback.format_exception_only(AttributeError(name="name", obj=object()))

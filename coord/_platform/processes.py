@@ -184,7 +184,7 @@ def open_process(process: ProcessIdentity) -> int:
     fd: int = os.pidfd_open(process.pid)
     try:
         started = _started(process.pid)
-    except (OSError, ValueError, IndexError):
+    except OSError, ValueError, IndexError:
         return fd
     if started != process.started:
         os.close(fd)

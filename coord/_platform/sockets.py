@@ -89,20 +89,6 @@ def listen_on_port(family: socket.AddressFamily, sockaddr: Any) -> socket.socket
     return listener
 
 
-def socket_pair() -> tuple[socket.socket, socket.socket]:
-    """Return two sockets that are connected to each other. Raises OSError.
-
-    On Windows, Python uses a loopback port, to which another user can connect first (CVE-2024-3219). The last
-    installers of Python 3.10 and 3.11 do not check for that.
-    """
-    one, other = socket.socketpair()
-    if one.family != AF_UNIX and one.getpeername() != other.getsockname():
-        one.close()
-        other.close()
-        raise ConnectionError(errno.ECONNABORTED, "Another process connected to a private socket. Try again")
-    return one, other
-
-
 def peer_pid(connection: socket.socket) -> int | None:
     """Return the id of the process at the other end of a Unix socket, or None if the system does not reveal it."""
     if sys.platform == "linux":

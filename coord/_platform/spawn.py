@@ -89,8 +89,7 @@ class PythonProcess:
             with theirs:
                 try:
                     self.pid = self._run(command, theirs.fileno(), detached)
-                # RuntimeError: gevent's Popen forks, which early releases of Python 3.12 refuse in exit handlers.
-                except (OSError, ValueError, RuntimeError, subprocess.SubprocessError) as error:
+                except (OSError, ValueError, subprocess.SubprocessError) as error:
                     self.channel.close()
                     reraise_interrupt(error)
                     raise SpawnError(f"{command[0]} could not be started: {error}") from error

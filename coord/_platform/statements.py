@@ -19,19 +19,16 @@ from inspect import iscoroutinefunction
 from opcode import opmap
 from operator import attrgetter
 from types import FrameType, MethodType
-from typing import Any, Generic, ParamSpec, Protocol, TypeVar, cast
+from typing import Any, Protocol, TypeVar, cast
 from weakref import ref
 
 from coord._platform.interrupts import reraise_interrupt
-from coord._platform.mutexes import new_rlock
 from coord._platform.scopes import calling_frame
 
 F = TypeVar("F", bound=Callable[..., Any])
-P = ParamSpec("P")
-T = TypeVar("T")
 
-#: The instructions with which Python 3.10 to 3.15 look up the exit method of a statement.
-_LOOKUPS = {opmap.get(name) for name in ("SETUP_WITH", "BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL")}
+#: The instruction with which a statement looks up its exit method.
+_LOOKUP = opmap.get("LOAD_SPECIAL")
 
 
 class Block(Protocol):
@@ -127,7 +124,7 @@ class _ExitMethod:
             return self._method
         caller = calling_frame()
         try:
-            is_statement = caller.f_code.co_code[caller.f_lasti] in _LOOKUPS
+            is_statement = caller.f_code.co_code[caller.f_lasti] == _LOOKUP
         except (AttributeError, IndexError) as error:
             reraise_interrupt(error)
             is_statement = False
@@ -136,10 +133,10 @@ class _ExitMethod:
         return _Statement(manager, caller, self._leave).begin(self._is_async)
 
 
-class GeneratorBlock(Generic[T]):
+class GeneratorBlock[T]:
     """The result of a `contextmanager_with_backstop` function. It can also decorate a function."""
 
-    def __init__(self, make: Callable[[], Generator[T, None, None]]) -> None:
+    def __init__(self, make: Callable[[], Generator[T]]) -> None:
         self._make = make
         generator = self._generator = make()
         self._manager = contextmanager(lambda: generator)()
@@ -165,7 +162,7 @@ class GeneratorBlock(Generic[T]):
         return contextmanager(self._make)()(function)
 
 
-def contextmanager_with_backstop(function: Callable[P, Generator[T, None, None]]) -> Callable[P, GeneratorBlock[T]]:
+def contextmanager_with_backstop[**P, T](function: Callable[P, Generator[T]]) -> Callable[P, GeneratorBlock[T]]:
     """Like `contextmanager`, but close the generator when the statement is gone, even if a traceback refers to it.
 
     The generator must not suppress the block's exception.
@@ -182,7 +179,7 @@ class InterruptSafeCondition(threading.Condition):
     """A condition whose `with` statement skips the base class, in which a signal handler could leak the mutex."""
 
     def __init__(self, mutex: threading.RLock | None = None) -> None:
-        self._mutex = new_rlock() if mutex is None else mutex
+        self._mutex = threading.RLock() if mutex is None else mutex
         super().__init__(self._mutex)
 
     __enter__: Any = property(attrgetter("_mutex.__enter__"))

@@ -11,12 +11,11 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
-from concurrent import futures
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from contextvars import Context
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from coord._logs.logs import Log
 from coord._platform.clock import clock
@@ -27,7 +26,6 @@ from coord.errors import CoordError, ForkedError, Unavailable, kind_of, with_kin
 
 _log = Log("coord.host")
 
-T = TypeVar("T")
 
 #: Seconds between attempts to start a thread.
 _NO_THREAD_SECONDS = 0.05
@@ -44,7 +42,7 @@ THREAD_LIMIT_REMEDY = (
 )
 
 
-def wait_in_slices(wait: Callable[[Any], T], seconds: float | None) -> T:
+def wait_in_slices[T](wait: Callable[[Any], T], seconds: float | None) -> T:
     """Call `wait(timeout)` until its result is true or `seconds` have passed, and return that result. None is forever.
 
     Every long wait on an application's thread goes through this function. Python runs signal handlers only on the main
@@ -543,7 +541,7 @@ class LoopFuture(Future[Any]):
         wait_in_slices(self._wait_once, timeout)
 
     def _wait_once(self, timeout: float | None) -> bool:
-        with ignoring(futures.TimeoutError):  # an interrupt in `futures.wait` could leave the lock held
+        with ignoring(TimeoutError):  # an interrupt in `futures.wait` could leave the lock held
             super().exception(timeout)
         return self.done()
 

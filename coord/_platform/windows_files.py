@@ -11,15 +11,13 @@ import time
 from collections.abc import Callable, Sequence
 from ctypes import byref
 from ctypes.wintypes import DWORD, HANDLE, LPCWSTR, LPVOID
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 assert sys.platform == "win32" or not TYPE_CHECKING
 
 from coord._platform.interrupts import ignoring  # noqa: E402
 from coord._platform.windows_acl import READ, WRITE, current_user, others_with, owner_only  # noqa: E402
 from coord._platform.windows_api import close_handle, declare  # noqa: E402
-
-_T = TypeVar("_T")
 
 _create = declare("kernel32", "CreateFileW", LPCWSTR, DWORD, DWORD, LPVOID, DWORD, DWORD, HANDLE, result=HANDLE)
 _create_directory = declare("kernel32", "CreateDirectoryW", LPCWSTR, LPVOID)
@@ -69,7 +67,7 @@ def _checked(path: str) -> str:
     return path
 
 
-def _retry(seconds: float, call: Callable[[], _T]) -> _T:
+def _retry[T](seconds: float, call: Callable[[], T]) -> T:
     """Repeat `call` while access is denied, which is also how Windows reports that a file is busy."""
     deadline = time.monotonic() + seconds
     while time.monotonic() < deadline:

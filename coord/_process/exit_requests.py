@@ -6,8 +6,6 @@ from coord._platform.modules import loaded_class
 
 #: The modules of command-line frameworks whose class `Exit` has an `exit_code`. Recent Typer does not use Click's.
 _EXIT_MODULES = "click.exceptions", "asyncclick.exceptions", "typer"
-#: Python 3.10 has exception groups only through the backport.
-_GROUP_MODULES = "builtins", "exceptiongroup"
 
 
 def is_clean_exit(error: BaseException) -> bool:
@@ -21,7 +19,7 @@ def is_clean_exit(error: BaseException) -> bool:
 
 def members_of(error: BaseException) -> tuple[BaseException, ...]:
     """Return the exceptions in an exception group, or an empty tuple for any other exception."""
-    return getattr(error, "exceptions", ()) if _is_instance(error, _GROUP_MODULES, "BaseExceptionGroup") else ()
+    return error.exceptions if isinstance(error, BaseExceptionGroup) else ()
 
 
 def _is_instance(error: BaseException, modules: tuple[str, ...], name: str) -> bool:

@@ -19,14 +19,12 @@ from collections.abc import Callable
 # own hook. An import during the exit would fail.
 from concurrent.futures import thread as thread_pools
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from coord._platform import forks
 from coord._platform.clock import clock
 from coord._platform.modules import imported
 from coord._process import stop_limits
-
-_T = TypeVar("_T")
 
 _POLL_SECONDS = 0.02
 
@@ -36,7 +34,7 @@ _early_hook: Callable[[], None] | None = None
 _first_step_at: dict[int, float] = {}
 
 
-def despite_duplicate_signals(step: Callable[[], _T]) -> _T:
+def despite_duplicate_signals[T](step: Callable[[], T]) -> T:
     """Call an idempotent step of the exit, and start it again if a duplicate of the stop signal interrupts it.
 
     A signal to a process group reaches a worker directly, and again through its master. gunicorn's handler calls
@@ -102,7 +100,7 @@ def has_children() -> bool:
         return False
     try:
         alive = [child for child in multiprocessing.active_children() if child.is_alive()]
-    except (AssertionError, ValueError):  # a child was inherited through `os.fork`, or closed by another thread
+    except AssertionError, ValueError:  # a child was inherited through `os.fork`, or closed by another thread
         return False
     return not all(child.daemon for child in alive)
 

@@ -7,7 +7,7 @@ replace them. So a key may be absent, unknown or malformed, and a rewrite must p
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from coord._records.stored_values import number_in, text_in
 
@@ -20,20 +20,18 @@ DETAILS = "earlier", "traceback"
 EARLIER_MAX = 4
 _ATTEMPT_KEYS = "state", "tries", "by", "began", "ended", "error", "traceback", "triggered_by"
 
-_T = TypeVar("_T")
 
-
-class _Key(Generic[_T]):
+class _Key[T]:
     """A key of the record, named after its attribute. `read` converts any stored value, or `absent` if none exists."""
 
-    def __init__(self, read: Callable[[Any], _T], absent: object = None) -> None:
+    def __init__(self, read: Callable[[Any], T], absent: object = None) -> None:
         self._read = read
         self._absent = absent
 
     def __set_name__(self, owner: type, name: str) -> None:
         self._name = name
 
-    def __get__(self, record: RunRecord, owner: type) -> _T:
+    def __get__(self, record: RunRecord, owner: type) -> T:
         if record is None:
             return self  # an access through the class, as by `help`
         return self._read(record.stored.get(self._name, self._absent))

@@ -5,15 +5,13 @@ from __future__ import annotations
 import math
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from coord._records.job_pause import Pause, last_pauses
 from coord._records.job_record import DONE, RUNNING
 from coord._records.job_summary import JobSummary
 from coord._records.names import has_item, is_part, set_of, slots_job
 from coord._records.schedule_summary import ScheduleSummary, StoredSchedule, end_of_pause
-
-Row = TypeVar("Row", JobSummary, StoredSchedule, ScheduleSummary, Pause)
 
 #: The states of items that a set counts, worst first. The remaining items are "scheduled".
 COUNTED = "failing", "overdue", RUNNING, "waiting", "paused"
@@ -66,7 +64,7 @@ class Overview(NamedTuple):
     sets: Mapping[str, SetSummary]
 
 
-def without_parts(rows: Iterable[Row]) -> list[Row]:
+def without_parts[Row: (JobSummary, StoredSchedule, ScheduleSummary, Pause)](rows: Iterable[Row]) -> list[Row]:
     return [row for row in rows if not is_part(row.name)]
 
 

@@ -12,7 +12,7 @@ import re
 import zoneinfo
 from collections.abc import Iterator
 from contextlib import nullcontext, suppress
-from datetime import datetime, timedelta, timezone, tzinfo
+from datetime import UTC, datetime, timedelta, tzinfo
 from functools import lru_cache
 from itertools import islice, pairwise, takewhile
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
@@ -206,7 +206,7 @@ def serving_owner(key: str) -> str:
 
 def period_key(due: float) -> str:
     """Return the period key of the run at `due`, such as `2026-03-29T01:00:00+00:00`. Keys sort by time."""
-    moment = datetime.fromtimestamp(round(due, 3), timezone.utc)
+    moment = datetime.fromtimestamp(round(due, 3), UTC)
     return moment.isoformat(timespec="milliseconds" if moment.microsecond else "seconds")
 
 
@@ -226,14 +226,14 @@ def _multiple(interval: float, t: float, ahead: int) -> float:
 
 @lru_cache(maxsize=256)
 def _shortest_cron_period(expression: str) -> float:
-    start = datetime.fromtimestamp(_RECENT, timezone.utc)
+    start = datetime.fromtimestamp(_RECENT, UTC)
     gaps = (b - a for a, b in pairwise(islice(_cron(expression, start), _PERIOD_SAMPLES)))
     return min((gap.total_seconds() for gap in gaps), default=math.inf)
 
 
 @lru_cache(maxsize=256)
 def _minutes_of_day(minute: str, hour: str) -> frozenset[int]:
-    start = datetime.fromtimestamp(_RECENT, timezone.utc)
+    start = datetime.fromtimestamp(_RECENT, UTC)
     due = takewhile(lambda moment: moment <= start + timedelta(days=1), _cron(f"{minute} {hour} * * *", start))
     return frozenset(moment.hour * 60 + moment.minute for moment in due)
 
@@ -241,7 +241,7 @@ def _minutes_of_day(minute: str, hour: str) -> frozenset[int]:
 @lru_cache(maxsize=64)
 def _includes_every_day(days: str) -> bool:
     """Return whether the last three fields of an expression match each day of a year, as `* * 0-6` does."""
-    start = datetime.fromtimestamp(_RECENT, timezone.utc)
+    start = datetime.fromtimestamp(_RECENT, UTC)
     due = islice(_cron(f"0 0 {days}", start), 365)
     return all(moment == start + timedelta(days=number) for number, moment in enumerate(due, 1))
 
@@ -285,7 +285,7 @@ def _check_expression(when: str) -> str:
         problem = f"It has more than {_EXPRESSION_LENGTH_MAX} characters"
     else:
         try:
-            _cron(expression, datetime.fromtimestamp(_RECENT, timezone.utc))
+            _cron(expression, datetime.fromtimestamp(_RECENT, UTC))
         except CronSimError as error:
             problem = str(error)
             if "-sun" in expression.lower():
@@ -310,7 +310,7 @@ def _check_interval(when: object) -> float:
 
 def _load_zone(tz: object) -> tzinfo:
     if tz == "UTC":  # needs no database
-        return timezone.utc
+        return UTC
     if isinstance(tz, str) and _ZONE_NAME.fullmatch(tz):
         if zone := _find_zone(tz):
             return zone

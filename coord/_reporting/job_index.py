@@ -6,6 +6,7 @@ slow, so the result for each block of the key index is kept until a record in th
 
 from __future__ import annotations
 
+import threading
 from collections import defaultdict
 from collections.abc import Collection, Iterator
 from functools import partial
@@ -21,7 +22,6 @@ from coord._consensus.machine.values import decode_value
 from coord._consensus.wire.owner_names import shown
 from coord._platform.gil import yield_gil
 from coord._platform.interrupts import call_locked
-from coord._platform.mutexes import new_lock
 from coord._records.job_attempts import Attempt, attempts_in
 from coord._records.job_record import RUNNING
 from coord._records.job_state import (
@@ -50,7 +50,7 @@ class _JobBlock:
     def __init__(self, keys: tuple[str, ...], rows: list[bytes | None]) -> None:
         self.keys, self.rows = keys, rows
         by_name: dict[str, list[StoredRun]] = defaultdict(list)
-        for run in filter(None, map(_decode, keys, rows)):
+        for run in filter(None, map(_decode, keys, rows, strict=True)):
             by_name[run.summary.name].append(run)
         self.runs = {name: recent_runs(runs) for name, runs in by_name.items()}
         #: Final for each job that has no records in other blocks.
@@ -63,7 +63,7 @@ class JobIndex:
 
     def __init__(self, store: ConfigStore) -> None:
         self._store = store
-        self._updating = new_lock()
+        self._updating = threading.Lock()
         #: By first key.
         self._blocks: dict[str, _JobBlock] = {}
         #: The steps that remain of the current scan, and the store's revision when the last complete scan started.

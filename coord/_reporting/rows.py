@@ -6,15 +6,13 @@ Members send these rows as JSON to clients of other releases, so a new field mus
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Generic, TypedDict, TypeVar
+from typing import TypedDict
 
 from coord._records.command_holder import CommandFields
 
-Row = TypeVar("Row")
-
 
 @dataclass(frozen=True)
-class Rows(Generic[Row]):
+class Rows[Row]:
     """The first rows of a list, and the length of the whole list."""
 
     listed: list[Row]

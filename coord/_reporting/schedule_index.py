@@ -6,7 +6,6 @@ import math
 from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import chain
-from typing import Generic, TypeVar
 
 from coord._consensus.machine.config_store import ConfigStore, unpack
 from coord._consensus.machine.job_usage import RETRY_DELAYS
@@ -20,14 +19,12 @@ from coord._records.set_summary import Overview, SetSummary, fold, summarize_set
 from coord._records.timetable import SCHEDULES, SERVING
 from coord.errors import UnstorableValue
 
-T = TypeVar("T")
-
 #: Any client can write these keys, so the limits bound the work of one call. Later calls decode the remaining keys.
 _DECODED_MAX, _ROW_BYTES_MAX = 10_000, 4096
 _KEYS_PER_YIELD = 128
 
 
-class _Decoder(Generic[T]):
+class _Decoder[T]:
     """Decodes the keys that have changed since its last call."""
 
     def __init__(self, store: ConfigStore, read: Callable[[str, object], T | None]) -> None:

@@ -5,18 +5,16 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Collection, Mapping
-from typing import TypeVar, cast
-
-T = TypeVar("T")
+from typing import cast
 
 
 def common_prefix(strings: Collection[str]) -> str:
-    """Return the longest prefix of all `strings`. Python 3.15 deprecates `os.path.commonprefix`."""
+    """Return the longest prefix of all `strings`. `os.path.commonprefix` is deprecated."""
     first, last = min(strings, default=""), max(strings, default="")
     return next((first[:index] for index, character in enumerate(first) if character != last[index]), first)
 
 
-def plain(value: T) -> T:
+def plain[T](value: T) -> T:
     """Convert an instance of a `str` subclass to a plain `str`. Return any other value unchanged.
 
     A subclass may format, compare or serialize differently. For example, a str enum formats as "Class.MEMBER".

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import time
 from contextlib import suppress
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta, timezone
 from fractions import Fraction
 
 from coord._platform.interrupts import reraise_interrupt
@@ -80,11 +80,11 @@ def parse_time(text: str) -> datetime:
 
 def _time(text: str) -> datetime:
     if _UNIX_TIME.fullmatch(text):
-        return datetime.fromtimestamp(float(text), timezone.utc)
+        return datetime.fromtimestamp(float(text), UTC)
     found = _TIME.fullmatch(text)
     if found is None or re.fullmatch(r"[+-][\d:.]{6,}", found[8] or ""):
-        # Rare forms, such as week dates and offsets with seconds. The Python version decides which of them work.
-        return datetime.fromisoformat(re.sub("Z$", "+00:00", text))
+        # Rare forms, such as week dates and offsets with seconds.
+        return datetime.fromisoformat(text)
     year, month, day, hour, minute, second = (int(field or 0) for field in found.groups()[:6])
     if (hour, minute, second) == (24, 0, 0) and not int(found[7] or 0):
         moment = datetime(year, month, day) + timedelta(days=1)
@@ -95,7 +95,7 @@ def _time(text: str) -> datetime:
 
 def _zone(name: str, moment: datetime) -> timezone:
     if name.upper() in ("Z", "UTC", "GMT"):
-        return timezone.utc
+        return UTC
     if offset := _OFFSET.fullmatch(name):
         return timezone(int(f"{offset[1]}1") * timedelta(hours=int(offset[2]), minutes=int(offset[3] or 0)))
     # An abbreviation is ambiguous worldwide. Within one zone, it even distinguishes the passes of a repeated hour.

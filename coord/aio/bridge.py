@@ -236,7 +236,7 @@ def _expire(work: Future[Any], outcome: asyncio.Future[Any], seconds: float) -> 
         )
 
 
-def spawn(function: Callable[[], T], execute: Callable[[Callable[[], None]], None] | None = None) -> Future[T]:
+def spawn[T](function: Callable[[], T], execute: Callable[[Callable[[], None]], None] | None = None) -> Future[T]:
     """Run `function` on a new daemon thread, or through `execute`."""
     work: Future[T] = Future()
     function = for_caller(function)

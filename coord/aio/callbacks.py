@@ -223,7 +223,7 @@ def block_on(
     def stop(task: asyncio.Task[Any]) -> None:
         cancel_task(task)
         if overrun is not None:
-            timer = overrun(task, None)
+            timer = overrun(task)
             task.add_done_callback(lambda task: timer.cancel())
 
     def start(loop: asyncio.AbstractEventLoop) -> None:

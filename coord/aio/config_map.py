@@ -26,7 +26,7 @@ from coord._features.config.own_keys import omitted_under
 from coord._features.config.updating import NO_TTL, NoTtl
 from coord._features.config.watching import WatchOptions, check_retry, open_watch
 from coord._features.signatures import T
-from coord._features.usage import guesses, misuse
+from coord._features.usage import misuse
 from coord._platform.event_loops import TaskWaiter
 from coord.aio import reads
 from coord.aio.bridge import Bridge, HasBridge, bridge_of
@@ -305,7 +305,6 @@ def _values(prefix: str, omitted: tuple[str, ...], reader: ConfigReader) -> list
     return [value for _, value in listings.items(prefix, omitted, reader)]
 
 
-@guesses.only_async_with
 class Transaction(ConfigChanges):
     """The async version of `coord.Transaction`. An `async with` block commits on exit, unless it raises an
     exception."""

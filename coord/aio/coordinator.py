@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import sys
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from datetime import timedelta, tzinfo
@@ -58,7 +57,6 @@ _OWN_CANCELLATION = (
 )
 
 
-@guesses.only_async_with
 class Coordinator:
     """The asyncio version of `coord.Coordinator`, which documents the arguments and errors. `sync` is the wrapped
     coordinator.
@@ -197,7 +195,7 @@ class Coordinator:
             seconds = coordinators.backend_of(self.sync).stop_seconds if timeout is None else timeout
             await wait_for_recovery(self.transactions, seconds - (clock() - started))
         except asyncio.CancelledError as error:
-            if sys.version_info >= (3, 11) and Cancellations.of(this_task()).direct > before.direct:
+            if Cancellations.of(this_task()).direct > before.direct:
                 error.add_note(_OWN_CANCELLATION)
             raise
 

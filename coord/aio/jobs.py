@@ -19,7 +19,6 @@ from contextlib import contextmanager
 from datetime import datetime, timedelta
 from functools import partial
 from inspect import isawaitable
-from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Protocol, overload
 
 from coord._features.callables import Decorated, Name
@@ -43,8 +42,6 @@ from coord.aio.lock import acquire
 from coord.aio.overruns import overrun_timer
 
 if TYPE_CHECKING:
-    from typing_extensions import Unpack
-
     from coord._features import signatures as types
     from coord._features.jobs.invocation import JobInvocation
     from coord._features.locks.hold import Hold
@@ -75,9 +72,6 @@ class AsyncJob(Protocol[JobResult, JobParameters]):
 
     In annotations, write `AsyncJob`, `AsyncJob[Result]` or `AsyncJob[Result, [Parameter, ...]]`.
     """
-
-    if not TYPE_CHECKING:
-        __class_getitem__ = classmethod(GenericAlias)  # type parameters have no defaults before Python 3.13
 
     @overload
     def __call__(
@@ -154,9 +148,9 @@ class AsyncJobDecorator(Protocol):
     @overload
     def __call__(self, fn: types.ClassMethod[Awaitable[T]], /) -> AsyncJob[T, ...]: ...
     @overload
-    def __call__(self, fn: types.Method[P, Awaitable[T], Unpack[types.Types]], /) -> _MethodJob[T, P]: ...
+    def __call__(self, fn: types.Method[P, Awaitable[T], *types.Types], /) -> _MethodJob[T, P]: ...
     @overload
-    def __call__(self, fn: types.Positional[P, Awaitable[T], Unpack[types.Types]], /) -> AsyncJob[T, P]: ...
+    def __call__(self, fn: types.Positional[P, Awaitable[T], *types.Types], /) -> AsyncJob[T, P]: ...
     @overload
     def __call__(self, fn: Callable[..., Awaitable[T]], /) -> AsyncJob[T, ...]: ...
     @overload
@@ -304,7 +298,7 @@ async def _execute(bridge: Bridge, job: JobSettings, run: JobInvocation, call: C
             raise
         left.ask_to_stop()  # a call that runs until `stopping` would otherwise keep the job forever
         await outcome_of(_finish(run, None, left))
-    except (asyncio.CancelledError, GeneratorExit):
+    except asyncio.CancelledError, GeneratorExit:
         raise  # `finish` may still need the hold
     except BaseException:
         if not is_late:

@@ -1,7 +1,6 @@
 """Reports work that keeps running after coord has cancelled it, and cancels it again once its lock is lost.
 
-Before Python 3.12, `asyncio.wait_for` can swallow a cancellation. coord cannot distinguish that from slow cleanup,
-so the work first gets time for its cleanup.
+coord cannot distinguish a swallowed cancellation from slow cleanup, so the work first gets time for its cleanup.
 """
 
 from __future__ import annotations
@@ -39,11 +38,10 @@ def overrun_timer(hold: Hold, *, repeats: bool = True) -> OverrunTimer:
 class _Overrun:
     """The timer of one cancelled task. Only the event loop keeps it alive."""
 
-    def __init__(self, hold: Hold, repeats: bool, task: asyncio.Task[Any], message: str | None) -> None:
+    def __init__(self, hold: Hold, repeats: bool, task: asyncio.Task[Any]) -> None:
         self._hold = hold
         self._repeats = repeats
         self._task = task
-        self._message = message
         self._is_reported = False
         self._seconds = max(_SECONDS_MIN, request_of(hold).delay / NANOSECONDS / 2)
         self._set(self._seconds)
@@ -65,14 +63,14 @@ class _Overrun:
             self._report()
         if self._repeats:
             if state.is_unprotected():
-                cancel_again(self._task, self._message)
+                cancel_again(self._task)
             self._set(_REPEAT_SECONDS)
 
     def _report(self) -> None:
         _log.error(
             "The work under lock %r is still running %g s after its task %r was cancelled, and may overlap the next "
-            "holder. Its cleanup is slow, or the cancellation was swallowed, as asyncio.wait_for can do before Python "
-            "3.12. Make its loops end when the `stopping` event of the hold or leadership is set.",
+            "holder. Its cleanup is slow, or the cancellation was swallowed. Make its loops end when the "
+            "`stopping` event of the hold or leadership is set.",
             self._hold.name,
             self._seconds,
             self._task.get_name(),

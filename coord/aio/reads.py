@@ -6,7 +6,7 @@ import asyncio
 from datetime import timedelta
 from functools import partial
 from operator import methodcaller
-from typing import Any, TypeVar
+from typing import Any
 
 from coord._client.view import UNKNOWN, GroupView
 from coord._consensus.machine.records import KeyRecord
@@ -18,7 +18,6 @@ from coord._platform.event_loops import TaskWaiter
 from coord.aio.bridge import Bridge
 from coord.errors import CoordError, TooStale, Unavailable
 
-T = TypeVar("T")
 _Seconds = float | timedelta | None
 
 #: The types of `max_age` that a view accepts.
@@ -84,7 +83,7 @@ async def record(
     return await read(bridge, Look(methodcaller("get", key)), key, linearizable, timeout, max_age, min_revision)
 
 
-async def read(
+async def read[T](
     bridge: Bridge,
     look: Look[T],
     subject: str,
@@ -106,7 +105,7 @@ async def read(
         raise
 
 
-async def _attempt(
+async def _attempt[T](
     bridge: Bridge,
     look: Look[T],
     subject: str,

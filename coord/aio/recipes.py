@@ -10,7 +10,6 @@ from typing import Any
 
 from coord._features.calls.looks import Look
 from coord._features.recipes import barrier, counter, party
-from coord._features.usage import guesses
 from coord.aio import reads
 from coord.aio.bridge import Bridge
 from coord.aio.subscription import AsyncFeed, Subscription
@@ -18,7 +17,6 @@ from coord.aio.turns import own_turn
 from coord.errors import CoordError, OutcomeUnknown
 
 
-@guesses.only_async_with
 class Party:
     """The async version of `coord.Party`. An `async with` block joins the party on entry and leaves it on exit."""
 

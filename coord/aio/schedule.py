@@ -15,7 +15,7 @@ from contextvars import Context
 from datetime import datetime, timedelta
 from functools import partial
 from traceback import walk_tb
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from coord._features.callables import Decorated
 from coord._features.jobs.definition import Schedule
@@ -38,7 +38,6 @@ if TYPE_CHECKING:
     from coord._features.work import WorkCall
     from coord._platform.threads import Task
 
-T = TypeVar("T")
 
 #: Seconds for which an event loop counts as responsive after it has answered a ping.
 _PING_VALID_SECONDS = 0.25
@@ -103,7 +102,7 @@ class AsyncSchedule(Schedule):
         work.run(self._bind(due, hold), partial(check_result, what="schedule"), wait, self.function.is_async)
 
 
-async def _catch_exit(run: JobInvocation, work: Awaitable[T], exits: list[SystemExit]) -> T | None:
+async def _catch_exit[T](run: JobInvocation, work: Awaitable[T], exits: list[SystemExit]) -> T | None:
     """Await `work`, and append any SystemExit to `exits` instead of letting it stop the event loop.
 
     A SystemExit from a signal handler that interrupted the job is re-raised, because it is meant to end the process.

@@ -9,7 +9,6 @@ from coord._features.locks.hold import Hold
 from coord._features.locks.hold_state import state_of
 from coord._features.locks.left_calls import release_late
 from coord._features.locks.several import ROLLBACK_SECONDS, DirectBlock, Progress, Releases, Request
-from coord._features.usage import guesses
 from coord._platform.event_loops import Interruption
 from coord._platform.scopes import calling_frame
 from coord._platform.statements import attach, with_backstop
@@ -19,7 +18,6 @@ from coord.aio.lock import acquire, leave
 from coord.errors import CoordError, LockLost
 
 
-@guesses.only_async_with
 class Locks:
     """The context manager that the async `Coordinator.locks` returns.
 

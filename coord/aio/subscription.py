@@ -7,9 +7,9 @@ import os
 from collections.abc import Awaitable, Callable, Generator
 from concurrent.futures import Future
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any, TypeVar
 
-from coord._features.config.retrying import C, Retry, check_known_outage, starts_retries
+from coord._features.config.retrying import Closable, Retry, check_known_outage, starts_retries
 from coord._logs.logs import Log
 from coord._platform.event_loops import outcome_of, running_event_loop, schedule_on_loop
 from coord._platform.threads import copy_error
@@ -22,7 +22,7 @@ _log = Log("coord.config")
 SubscriptionT = TypeVar("SubscriptionT", bound="Subscription")
 
 
-class AsyncFeed(Generic[C]):
+class AsyncFeed[C: Closable]:
     """Opens and closes a synchronous watch or observation.
 
     Opening may block, and `close` may be called before the source has been opened.

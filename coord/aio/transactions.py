@@ -12,14 +12,13 @@ from contextlib import suppress
 from contextvars import copy_context
 from datetime import timedelta
 from functools import partial
-from typing import Any, Generic, Literal, TypeVar
+from typing import Any, Literal, TypeVar
 
 from coord._consensus.machine.values import Value
 from coord._features.transactions import registry, three_phase, transaction
 from coord._features.transactions.participants.adapt import Mode, adapt
 from coord._features.transactions.participants.base import Participant
 from coord._features.transactions.records import TransactionStatus
-from coord._features.usage import guesses
 from coord._features.usage.callbacks import check_callable
 from coord._logs.logs import Log
 from coord.aio.bridge import Bridge
@@ -28,13 +27,12 @@ from coord.aio.resources import RecoveryConnections, check_out, wait_on
 from coord.errors import ConfigurationError, HeuristicMixed, OutcomeUnknown
 
 T = TypeVar("T")
-Sync = TypeVar("Sync", transaction.DistributedTransaction, three_phase.ThreePhaseTransaction)
 Self = TypeVar("Self")
 
 _log = Log("coord.transactions")
 
 
-class _OnThread(ConfigChanges, Generic[Sync]):
+class _OnThread[Sync: (transaction.DistributedTransaction, three_phase.ThreePhaseTransaction)](ConfigChanges):
     def __init__(self, bridge: Bridge, sync: Sync) -> None:
         """Wrap a synchronous transaction. Applications should call `Coordinator.transaction` instead."""
         super().__init__(sync)
@@ -89,7 +87,6 @@ class _OnThread(ConfigChanges, Generic[Sync]):
             raise
 
 
-@guesses.only_async_with
 class DistributedTransaction(_OnThread[transaction.DistributedTransaction]):
     """The async version of `coord.DistributedTransaction`. Use it in an `async with` block.
 
@@ -117,7 +114,6 @@ class DistributedTransaction(_OnThread[transaction.DistributedTransaction]):
         return await self._step(self.sync.commit)
 
 
-@guesses.only_async_with
 class ThreePhaseTransaction(_OnThread[three_phase.ThreePhaseTransaction]):
     """The async version of `coord.ThreePhaseTransaction`. Use it in an `async with` block.
 

@@ -27,11 +27,11 @@ _RUN_A_MEMBER = ("demo", "node", "bench", "worker")
 
 
 class _MainParser(Parser):
-    def format_help(self) -> str:
+    def format_help(self, formatter: argparse.HelpFormatter | None = None) -> str:
         """Add the headings, because argparse cannot group subcommands. The list stays one indented block."""
-        text = super().format_help()
+        text = super().format_help(formatter)
         for heading, names in _GROUPS.items():
-            # Python 3.14 may start the name with a colour code.
+            # argparse may start the name with a colour code.
             first = rf"(?m)^(?=    (?:\x1b\[[\d;]*m)?{names.split()[0]}\b)"
             text = re.sub(first, f"    --- {heading} ---\n", text, count=1)
         return text

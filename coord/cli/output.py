@@ -11,7 +11,7 @@ import sys
 import time
 import unicodedata
 from collections.abc import Callable, Iterable, Sequence
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, TextIO
 
 from coord._backends.control.errors import OK
@@ -91,7 +91,7 @@ def zoned_time(seconds: float) -> str:
     """Like `local_time`, but name the zone, so that `--due` does not read the time in the schedule's zone."""
     zone = time.localtime(seconds).tm_zone
     if " " in zone or not zone.isascii():  # Windows has long, translated names, which `--due` does not accept
-        zone = f"{datetime.fromtimestamp(seconds, timezone.utc).astimezone():%z}"
+        zone = f"{datetime.fromtimestamp(seconds, UTC).astimezone():%z}"
     return f"{local_time(seconds)} {zone}"
 
 

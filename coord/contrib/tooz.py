@@ -312,7 +312,7 @@ class CoordLock(locking.Lock):  # type: ignore[misc]
         with translated():
             try:
                 hold.release()
-            except (NotHeld, LockLost):
+            except NotHeld, LockLost:
                 return False
             return self._broken() == broken
 

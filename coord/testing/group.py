@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from datetime import timedelta
 from functools import partial
@@ -21,7 +22,6 @@ from coord._features.calls.caller import caller_of
 from coord._features.pickles import publish
 from coord._features.usage.callbacks import check_ignored, check_result, check_sync
 from coord._member.replica import Replica, member_of
-from coord._platform.mutexes import new_rlock
 from coord.errors import CoordError
 from coord.options import Options, options_or_default
 from coord.testing.realtime import QUICK, RealTimeRuntime
@@ -136,7 +136,7 @@ class Group:
         else:
             self._runtime = RealTimeRuntime(self.names, each, seed)
         self._nodes: dict[str, Node] = {}
-        self._lock = new_rlock()
+        self._lock = threading.RLock()
         self._killed: set[str] = set()
         self._paused: set[str] = set()
         self._cuts: set[Link] = set()

@@ -10,11 +10,10 @@ from __future__ import annotations
 import io
 import json
 import os
+import threading
 from collections.abc import Hashable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import IO, Any
-
-from coord._platform.mutexes import new_lock
 
 #: How an operation ended. CONFLICT: a compare failed, so it had no effect. FAILED: it certainly had no effect. UNKNOWN:
 #: it may have happened, or may still happen; also the outcome of an operation that never ended.
@@ -190,7 +189,7 @@ class History:
         path: a file to which every event is also appended.
         """
         self._process = process
-        self._lock = new_lock()
+        self._lock = threading.Lock()
         self._operations: list[Operation] = []
         self._watches: list[Watched] = []
         self._busy: dict[tuple[str, str], Operation] = {}

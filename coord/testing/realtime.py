@@ -17,7 +17,6 @@ from coord._features.calls.caller import caller_of
 from coord._features.coordinator import set_backend
 from coord._member.replica import Replica
 from coord._platform.clock import clock
-from coord._platform.mutexes import new_lock
 from coord._platform.statements import InterruptSafeCondition
 from coord._process.coordinators.serving import KitMode
 from coord.errors import ClosedError, CoordError
@@ -48,7 +47,7 @@ class Disk:
 
     def __init__(self, disk: MemoryDisk | None = None) -> None:
         self._disk = disk if disk is not None else MemoryDisk()
-        self._lock = new_lock()
+        self._lock = threading.Lock()
 
     def image(self) -> Disk:
         """Return a copy for the next process. Later writes by the current process do not affect it."""

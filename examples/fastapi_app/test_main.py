@@ -1,6 +1,6 @@
 """Tests of the job and the route. Each test has an empty group in memory, and never opens the real data directory."""
 
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from functools import partial
 
 import pytest
@@ -9,7 +9,7 @@ from main import app, here, refresh_rate
 
 import coord.testing
 
-DUE = datetime(2026, 1, 1, tzinfo=timezone.utc)
+DUE = datetime(2026, 1, 1, tzinfo=UTC)
 
 
 @pytest.fixture

@@ -20,7 +20,7 @@ QUICK_SUITES = existing("tests/real/conformance") if IS_WINDOWS else existing("t
 #: `coord.open` that it does not cover.
 QUICK_ENTRY_POINTS = ("from_env", "helper", "fork", "aio-open")
 #: The marker of each depth, in order of precedence. A test without any of them has the depth "rest".
-MARKERS = {"quick": "ported" if IS_WINDOWS else "quick", "oldest": "oldest", "alone": "alone", "newest": "newest"}
+MARKERS = {"quick": "ported" if IS_WINDOWS else "quick", "alone": "alone"}
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -6,13 +6,13 @@ The first 33 situations and their expected times are those of `TestDstTransition
 In Riga in 2021, both changes were at 01:00 UTC: from 03:00 to 04:00 on 28 March, and from 04:00 to 03:00 on 31 October.
 """
 
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import NamedTuple
 
 ZONE = "Europe/Riga"
 CHANGES = {
-    "spring": datetime(2021, 3, 28, 1, tzinfo=timezone.utc).timestamp(),
-    "autumn": datetime(2021, 10, 31, 1, tzinfo=timezone.utc).timestamp(),
+    "spring": datetime(2021, 3, 28, 1, tzinfo=UTC).timestamp(),
+    "autumn": datetime(2021, 10, 31, 1, tzinfo=UTC).timestamp(),
 }
 
 _ALL_HOURS = ",".join(map(str, range(24)))

@@ -64,7 +64,7 @@ def fetch(url):
     try:
         with urllib.request.urlopen(url, timeout=MAX_WAIT) as response:
             return response.read().decode()
-    except (OSError, HTTPException):
+    except OSError, HTTPException:
         return ""
 
 

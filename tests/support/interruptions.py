@@ -41,7 +41,7 @@ def interrupt_at(number, call, modules=("coord.",)):
     error = Interrupt(number)
 
     def profile(frame, event, argument):
-        if sys.version_info >= (3, 15) and event == "c_return" and argument.__name__ == "__enter__":
+        if event == "c_return" and argument.__name__ == "__enter__":
             return  # Python reports this return, but runs no signal handler there
         is_place = event in ("call", "c_return") and frame.f_globals.get("__name__", "").startswith(modules)
         if is_place and next(places) == number:

@@ -112,7 +112,7 @@ class Served:
             for key in keys:
                 try:
                     entry = self._node.config.entry(key, max_age=math.inf)
-                except (coord.Unavailable, coord.TooStale):  # the member has no data yet
+                except coord.Unavailable, coord.TooStale:  # the member has no data yet
                     continue
                 revision = 0 if entry is None else entry.revision
                 if revision != known.get(key, 0):

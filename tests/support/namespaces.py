@@ -278,7 +278,7 @@ def namespaces_allowed() -> bool:
         return False
     try:
         network = Namespaces("ab")
-    except (OSError, PermissionError):
+    except OSError, PermissionError:
         return False
     try:
         network.isolate("a")

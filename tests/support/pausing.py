@@ -12,8 +12,5 @@ def pause(pid: int) -> None:
     On a busy machine, threads keep running for a while after the signal, and could answer a later request.
     """
     os.kill(pid, signal.SIGSTOP)
-    if not hasattr(os, "waitid"):  # macOS before Python 3.13
-        assert os.WIFSTOPPED(os.waitpid(pid, os.WUNTRACED)[1]), "the process has exited"
-        return
     # Also returns if the process has just exited. WNOWAIT leaves its exit status for the code that started it.
     os.waitid(os.P_PID, pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)

@@ -40,7 +40,6 @@ from coord._consensus.raft.messages import (
 from coord._consensus.raft.roles import LEADER
 from coord._consensus.raft.settings import RaftSettings
 
-M = TypeVar("M")
 C = TypeVar("C")
 
 
@@ -295,12 +294,12 @@ class Member:
         self.disk.snapshot = meta
 
 
-def messages(sends: Iterable[Send], kind: type[M], to: str | None = None) -> list[M]:
+def messages[M](sends: Iterable[Send], kind: type[M], to: str | None = None) -> list[M]:
     """The messages of one kind among `sends`, to one member or to all."""
     return [send.message for send in sends if isinstance(send.message, kind) and to in (None, send.to)]
 
 
-def message(sends: Iterable[Send], kind: type[M], to: str | None = None) -> M:
+def message[M](sends: Iterable[Send], kind: type[M], to: str | None = None) -> M:
     """The only message of this kind among `sends`."""
     (found,) = messages(sends, kind, to)
     return found

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 from coord._records.names import has_item
 from support.overdue_schedules import LONG_PERIOD
@@ -10,8 +10,8 @@ from support.waiting import MAX_WAIT, until
 from support.whole_map import all_keys
 
 #: Times of a single run that is due immediately, and of one that is not due during a test.
-PAST = datetime(2020, 1, 1, tzinfo=timezone.utc)
-FUTURE = datetime(2200, 1, 1, tzinfo=timezone.utc)
+PAST = datetime(2020, 1, 1, tzinfo=UTC)
+FUTURE = datetime(2200, 1, 1, tzinfo=UTC)
 HOUR = timedelta(hours=1)
 
 

@@ -1,7 +1,7 @@
 """With `COORD_REQUIRE_ALL=1`, which `.ci/run` sets, a skipped test fails.
 
-Otherwise a missing server, interpreter or module would silently remove its tests. A test may still skip for a reason
-that no installation can fix, such as the kernel, the user or the Python version. Start that reason with "platform: ".
+Otherwise a missing server or module would silently remove its tests. A test may still skip for a reason
+that no installation can fix, such as the kernel, the user or Python's build. Start that reason with "platform: ".
 """
 
 from __future__ import annotations

@@ -9,6 +9,7 @@ from __future__ import annotations
 import _thread
 import errno
 import os
+import threading
 import weakref
 from functools import partial
 
@@ -17,7 +18,6 @@ from coord._backends.control.server import ControlServer
 from coord._client.loop import Loop
 from coord._features.coordinator import Coordinator
 from coord._logs.logs import Log
-from coord._platform.mutexes import new_rlock
 from coord._platform.threads import ReentrantEvent
 from coord.errors import ConfigurationError
 from coord.transports.address import Address
@@ -60,7 +60,7 @@ class Control:
         self._listener: Listener | None = None
         self._server: ControlServer | None = None
         #: Prevents creating a server once the member stops. Re-entrant, because a signal handler may call `stop`.
-        self._lock = new_rlock()
+        self._lock = threading.RLock()
         self._ending = False
         #: `_starting` is true once a thread was started to create the server.
         #: `_start_finished` is set when that thread finishes.

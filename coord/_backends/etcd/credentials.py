@@ -5,7 +5,6 @@ from __future__ import annotations
 import ssl
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Generic, TypeVar
 
 from coord._logs.logs import Log
 from coord._platform.interrupts import reraise_interrupt
@@ -13,10 +12,8 @@ from coord._text.strings import decode
 
 _log = Log("coord.net")
 
-T = TypeVar("T")
 
-
-class Reloading(Generic[T]):
+class Reloading[T]:
     """A value that is loaded from files, and reloaded when their contents change. Thread-safe."""
 
     def __init__(self, paths: Sequence[Path], load: Callable[[], T]) -> None:

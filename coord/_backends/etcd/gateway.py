@@ -442,7 +442,7 @@ class Gateway:
                 error = whole.get("error")
                 raise self._refusal(str((error if isinstance(error, dict) else whole)["message"]))
             cluster_id = int(answer["header"].get("cluster_id", 0))
-        except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
+        except ValueError, TypeError, KeyError, AttributeError, RecursionError:
             raise self._refusal(f"Unexpected response from etcd's JSON gateway: {bytes(line[:120])!r}") from None
         self.cluster_id = self.cluster_id or cluster_id
         if cluster_id not in (0, self.cluster_id):

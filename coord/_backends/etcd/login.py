@@ -15,7 +15,6 @@ from coord._backends.etcd.address import EtcdAddress
 from coord._backends.etcd.retry import backoff
 from coord._logs.logs import Log
 from coord._platform.clock import clock
-from coord._platform.mutexes import new_rlock
 from coord._platform.threads import ReentrantEvent, awaited, copy_error, is_awaited, start_thread
 from coord.errors import AuthenticationError, CoordError, Unavailable
 
@@ -63,7 +62,7 @@ class Login:
         #: Why there is no token, for error messages.
         self.problem = "the login is in progress"
         #: Reentrant, because a signal handler may use the client.
-        self._lock = new_rlock()
+        self._lock = threading.RLock()
         self._attempt: _LoginAttempt | None = None
         # The remaining fields belong to the thread that logs in.
         self._series, self._ended_at = 0, -math.inf

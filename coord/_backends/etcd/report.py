@@ -37,7 +37,7 @@ def _write_error(view: EtcdView, deadline: float) -> str | None:
     try:
         # Unlike a request for the list of alarms, this request appends nothing to etcd's log.
         status = view.gateway.send("maintenance/status", {}, deadline)
-    except (AuthenticationError, OutcomeUnknown, Unavailable):
+    except AuthenticationError, OutcomeUnknown, Unavailable:
         return None
     alarms = sorted(set(re.findall(r"alarm:\s*(\w+)", " ".join(status.get("errors", ())))))
     return f"etcd has raised the alarm {' and '.join(alarms)}" if alarms else ""

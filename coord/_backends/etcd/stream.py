@@ -118,7 +118,7 @@ class Stream:
             try:
                 with sigpipe.blocked():  # TLS may write during a read
                     lines = self._decoder.decode(self._sock.recv(_RECEIVE_BYTES))
-            except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
+            except BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError:
                 return
             except (OSError, ValueError) as error:
                 raise Unavailable(f"the watch's connection failed: {error}") from error

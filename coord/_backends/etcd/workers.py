@@ -13,7 +13,6 @@ from coord._backends.etcd.gateway import Gateway
 from coord._backends.etcd.retry import backoff
 from coord._client.loop import Loop
 from coord._client.wakeups import Wakeups
-from coord._features.stopping.exits import is_exiting
 from coord._logs.logs import Log
 from coord._platform.threads import awaited
 
@@ -74,11 +73,6 @@ class Workers:
         self._failed_starts = 0
 
     def _start_failed(self, error: RuntimeError) -> None:
-        if not self._size and is_exiting():
-            # Python 3.12 starts no threads during its shutdown, when `atexit` handlers still write and stop clients.
-            self._failed_starts = 0
-            self._run_in_place()
-            return
         if not self._failed_starts:
             _log.warning(
                 "%s: cannot start a thread for a request to etcd: %s. The request will wait for a free thread. Raise "
@@ -88,12 +82,6 @@ class Workers:
             )
         self._failed_starts += 1
         self._loop.later(backoff(self._failed_starts), self._grow)
-
-    def _run_in_place(self) -> None:
-        for thread in self._threads:
-            thread.join()  # each has finished its tasks, and must still take its None from the queue
-        while not self._queue.empty():
-            self._run_next()
 
     def _work(self) -> None:
         with awaited():

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import random
+import threading
 from collections.abc import Callable, Sequence
 from itertools import count
 
@@ -27,7 +28,6 @@ from coord._consensus.wire.client_messages import (
 from coord._consensus.wire.frame import BadFrame, Identity, group_hash, sender_name
 from coord._platform import forks
 from coord._platform.clock import clock
-from coord._platform.mutexes import new_lock
 from coord.errors import Unavailable
 from coord.transports.base import UP
 from coord.transports.dialer import Dialer
@@ -45,7 +45,7 @@ class LockProbe:
         self._identity = Identity(owner_of(f"probe-{os.getpid()}", rng.getrandbits(32)), rng.getrandbits(64) or 1, 0)
         self._hello = encode(self._identity, "", Hello(group_hash(group), CLIENT))
         self._keys = keys
-        self._mutex = new_lock()
+        self._mutex = threading.Lock()
         self._dialer: Dialer | None = None
         #: The id of the process in which `_dialer` is open, or None if it is closed.
         self._opened_by: int | None = None

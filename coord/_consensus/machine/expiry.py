@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 from heapq import heapify, heappop, heappush
-from typing import Generic, TypeVar
-
-Key = TypeVar("Key", str, tuple[int, int])
 
 
-class Expiry(Generic[Key]):
+class Expiry[Key: (str, tuple[int, int])]:
     """Tracks the cluster time at which each item expires. An item is a config key, a held lock or a lock's next
     lock-delay.
 

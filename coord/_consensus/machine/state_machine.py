@@ -326,7 +326,7 @@ class Machine(SharedState):
                 and not self.transactions.intent_bytes
             ):
                 return None
-        except (ValueError, TypeError, KeyError, msgpack.UnpackException):
+        except ValueError, TypeError, KeyError, msgpack.UnpackException:
             return None
         if overwrites is None:
             writes = self.store.put_plain(index, key, value, self.limits)

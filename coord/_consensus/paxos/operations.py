@@ -134,6 +134,6 @@ class RegisterState:
 def _number_in(value: bytes) -> int | None:
     try:
         found = msgpack.unpackb(value, max_array_len=0, max_map_len=0) if value else 0
-    except (ValueError, msgpack.UnpackException):
+    except ValueError, msgpack.UnpackException:
         return None
     return found if type(found) is int else None

@@ -8,11 +8,9 @@ won in both sets.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence, Set
-from typing import TypeVar
 
 WON, LOST, PENDING = "won", "lost", "pending"
 
-Ordered = TypeVar("Ordered", int, float)
 #: One set of voters, or two sets that must both agree. No set is empty.
 Quorums = Sequence[Collection[str]]
 
@@ -22,7 +20,7 @@ def majority(count: int) -> int:
     return count // 2 + 1
 
 
-def held_by_quorum(voters: Collection[str], value: Callable[[str], Ordered]) -> Ordered:
+def held_by_quorum[Ordered: (int, float)](voters: Collection[str], value: Callable[[str], Ordered]) -> Ordered:
     """Return the largest v such that a majority of `voters` have a value of at least v."""
     ranked = sorted(map(value, voters))
     return ranked[-majority(len(ranked))]
@@ -38,7 +36,7 @@ def vote_result(voters: Collection[str], granted: Set[str], refused: Set[str]) -
     return PENDING
 
 
-def held_by_all(quorums: Quorums, value: Callable[[str], Ordered]) -> Ordered:
+def held_by_all[Ordered: (int, float)](quorums: Quorums, value: Callable[[str], Ordered]) -> Ordered:
     """Return the highest value that a majority has reached in every voter set of `quorums`."""
     if len(quorums) == 1:
         return held_by_quorum(quorums[0], value)

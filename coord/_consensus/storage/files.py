@@ -11,13 +11,13 @@ from __future__ import annotations
 
 import errno
 import os
+import threading
 from collections.abc import Sequence
 from typing import Protocol
 
 from coord._platform import file_locks, files
 from coord._platform.descriptors import Descriptors
 from coord._platform.interrupts import ignoring, reraise_interrupt
-from coord._platform.mutexes import new_lock
 from coord._platform.ownership import keep_owner
 from coord._settings.paths import list_directory
 
@@ -110,7 +110,7 @@ class OsFiles:
         self._lock_owners: dict[int, int] = {}
         #: A spare file descriptor that lets the log continue at the open file limit. Kept only while a lock is held.
         self._spare = -1
-        self._spare_lock = new_lock()
+        self._spare_lock = threading.Lock()
 
     def _open(self, path: str, flags: int) -> int:
         try:
@@ -184,7 +184,7 @@ class OsFiles:
     def lost(self, handle: int, path: str) -> bool:
         try:
             return not os.path.samestat(os.fstat(handle), os.lstat(path))
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return True
         except OSError as error:
             reraise_interrupt(error)

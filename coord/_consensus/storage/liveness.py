@@ -161,7 +161,7 @@ def versions_below(directory: str, limit: int) -> set[int]:
         try:
             with open_stream(f"{directory}/{file}", os.O_RDONLY | NO_FOLLOW, "rb") as opened:
                 text = opened.read(_VERSION_BYTES).strip()
-        except (FileNotFoundError, PermissionError):
+        except FileNotFoundError, PermissionError:
             continue  # it has just ended, or another user left it behind
         version = int(text) if text.isdigit() else _VERSION_IF_EMPTY
         if version < limit and is_held(directory, name):

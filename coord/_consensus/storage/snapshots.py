@@ -21,6 +21,7 @@ import contextlib
 import errno
 import hashlib
 import struct
+import threading
 import zlib
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
@@ -32,7 +33,6 @@ from coord._consensus.raft.messages import SnapshotMeta
 from coord._consensus.storage.files import Files
 from coord._consensus.storage.records import NUMBER_LIMIT, unknown_format
 from coord._consensus.storage.wal import Reserve, is_full
-from coord._platform.mutexes import new_lock
 from coord.errors import StorageError
 
 MAGIC = b"coordsnp"
@@ -200,7 +200,7 @@ class SnapshotFile:
         self._files = files
         self._reserve = reserve
         self._path = path
-        self._lock = new_lock()
+        self._lock = threading.Lock()
         #: The number of bytes written, assuming that they arrived in order.
         self.size = earlier[-1][2] if earlier else 0
         # The offset up to which `_digest` has hashed the content, or -1 if any bytes arrived out of order.
@@ -341,8 +341,8 @@ class SnapshotStore:
         self._directory = directory
         self._reserve = reserve
         # `_saving` is held during slow syncs, so that `begin` and `read`, which the driver calls, never wait for one.
-        self._saving = new_lock()
-        self._lock = new_lock()
+        self._saving = threading.Lock()
+        self._lock = threading.Lock()
         #: By index, oldest first; at most `KEPT`. Replaced as a whole, so it can be read without a lock.
         self._kept: dict[int, SnapshotMeta] = {}
         self._unfinished: dict[int, SnapshotFile] = {}

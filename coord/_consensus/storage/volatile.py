@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import errno
 import hashlib
+import threading
 from collections.abc import Callable, Iterable
 
 from coord._consensus.raft.batch import Batch
 from coord._consensus.raft.messages import Persist, SnapshotMeta
 from coord._consensus.storage.base import Recovered
 from coord._consensus.storage.stream import StreamEnd
-from coord._platform.mutexes import new_lock
 from coord.errors import StorageError
 
 _SNAPSHOTS_KEPT = 2
@@ -32,7 +32,7 @@ class VolatileStorage:
         self.is_skipping_syncs = False
         self._durable = self.acceptor_durable = self.acceptor_backlog = 0
         self._stream = StreamEnd()
-        self._lock = new_lock()
+        self._lock = threading.Lock()
         self._snapshots: dict[int, bytes] = {}
         self._unfinished: dict[int, VolatileSnapshot] = {}
 

@@ -11,7 +11,7 @@ from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import Any, Generic, Literal, NoReturn, Protocol, TypeVar, runtime_checkable
+from typing import Any, Literal, NoReturn, Protocol, runtime_checkable
 
 from coord._client.conditions import RESPONSE_SECONDS
 from coord._client.loop import Loop
@@ -46,7 +46,6 @@ from coord.errors import (
 from coord.options import Options
 
 Feature = Literal["cluster", "registers", "transactions"]
-T = TypeVar("T")
 
 
 class Registration(Protocol):
@@ -527,7 +526,7 @@ class Caller:
         )
 
 
-class CallerVar(Generic[T]):
+class CallerVar[T]:
     """A feature's variable that has a separate value in each coordinator, like trio's RunVar.
 
     Access takes no lock, so it is safe in fork hooks and signal handlers.

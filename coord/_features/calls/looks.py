@@ -4,18 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from itertools import accumulate
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from coord._client.view import ConfigReader
 from coord._consensus.machine.config_store import ConfigStore
-
-T = TypeVar("T")
 
 #: A longer listing is built on a thread, because it would block the event loop for several milliseconds.
 KEYS_MAX = 1000
 
 
-class Look(Generic[T]):
+class Look[T]:
     """A function that calls one method of a reader, and the result of its last call."""
 
     __slots__ = ("found", "function", "prefix")

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Generic, Literal, Protocol, TypeVar
+from typing import Any, Literal, Protocol, TypeVar
 
 from coord._client.loop import Loop
 from coord._client.proposals import EXPIRED, WITHDRAWN, Maker, Proposal
@@ -36,14 +36,14 @@ W = TypeVar("W", bound=ResponseWaiter)
 
 
 @dataclass(slots=True, eq=False, repr=False)
-class WaitStep(Generic[W]):
+class WaitStep[W: ResponseWaiter]:
     """An instruction to wait up to `seconds` for a waiter to receive its response."""
 
     waiter: W
     seconds: float
 
 
-Steps = Generator[Any, Any, None]
+Steps = Generator[Any, Any]
 #: Sends a write from the calling thread, and returns the reply; None if the loop has taken the write over.
 InlineWrite = Callable[[Loop, Proposal, float], Any]
 

@@ -10,7 +10,7 @@ import os
 from collections.abc import Callable, Iterator
 from datetime import timedelta
 from operator import methodcaller
-from typing import Any, TypeVar
+from typing import Any
 
 from coord._client.loop import Loop
 from coord._client.moved import moved
@@ -24,7 +24,6 @@ from coord._features.running.enclosing import is_inside_block, is_inside_work
 from coord._process.coordinators.lifecycle import State
 from coord.errors import ErrorKind, PermanentError, TooStale, Unavailable, kind_of
 
-T = TypeVar("T")
 _Seconds = float | timedelta | None
 
 _RUNNING = State.RUNNING
@@ -56,7 +55,7 @@ def _plain_age(max_age: float | timedelta) -> float:
     return float(seconds)
 
 
-def read(
+def read[T](
     caller: Caller,
     look: Callable[[ConfigReader], T],
     subject: str | None,
@@ -98,7 +97,7 @@ def read(
             attempts.continue_after(error)
 
 
-def _attempt(
+def _attempt[T](
     caller: Caller,
     look: Callable[[ConfigReader], T],
     subject: str | None,

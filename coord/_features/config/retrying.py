@@ -6,7 +6,7 @@ import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import Any, Generic, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol
 
 from coord._client.loop import Loop
 from coord._features.calls.caller import Caller, CallerVar
@@ -29,9 +29,6 @@ class Closable(Protocol):
     def closed(self) -> bool: ...
 
     def close(self) -> None: ...
-
-
-C = TypeVar("C", bound=Closable)
 
 
 def _is_outage(error: BaseException) -> bool:
@@ -63,7 +60,7 @@ class _Handlers(NamedTuple):
     on_failure: Callable[[CoordError], None]
 
 
-class Retry(Generic[C]):
+class Retry[C: Closable]:
     """Starts the coordinator, and then repeats `open`. A forked child continues the retries, and a stop ends them."""
 
     def __init__(

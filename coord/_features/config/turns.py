@@ -174,7 +174,7 @@ class Turn:
         )
 
 
-def in_turn(caller: Caller, kind: str, name: str, deadline: float, update: Callable[[Turn], T]) -> T:
+def in_turn[T](caller: Caller, kind: str, name: str, deadline: float, update: Callable[[Turn], T]) -> T:
     """Wait for this thread's turn, and return the result of `update`."""
     # A task has already waited for its turn. A signal handler or a nested update would wait for its own thread.
     if (turn := _current.get()) is not None and not turn.has_left and turn.subject == (caller, kind, name):

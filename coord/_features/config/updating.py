@@ -4,12 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from copy import copy
-from typing import Any, TypeVar
+from typing import Any
 
 from coord._features.usage.callbacks import check_result
 from coord._platform.interrupts import ignoring
-
-T = TypeVar("T")
 
 
 class NoTtl:
@@ -34,7 +32,7 @@ def own_copy(default: Any) -> Any:
     return default
 
 
-def call_update(fn: Callable[[Any], T], value: object, key: str) -> T:
+def call_update[T](fn: Callable[[Any], T], value: object, key: str) -> T:
     """Return `fn(value)`. Raises TypeError if `fn` changes a list or dict in place, and returns something else."""
     before = _contents(value)
     result = check_result(fn(value), "update")

@@ -72,7 +72,7 @@ def parse_action(body: bytes) -> Action:
     try:
         fields = json.loads(body)
         action = Action(**{field: value for field, value in fields.items() if value is not None})
-    except (ValueError, TypeError, AttributeError, RecursionError):
+    except ValueError, TypeError, AttributeError, RecursionError:
         raise ValueError(
             'The body is invalid. Send a JSON object with "action" and "name". Only "reason", "duration", "again", '
             '"item", "due", "run", "since", "token" and "to" may be added.'
@@ -117,7 +117,7 @@ def parse_action(body: bytes) -> Action:
 def _due_of(action: Action) -> datetime | None:
     try:
         return None if action.due is None else datetime.fromisoformat(action.due)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         raise ValueError('"due" is invalid. Send a time such as "2026-12-20T02:00:00+00:00".') from None
 
 

@@ -18,7 +18,6 @@ from coord._features.jobs.records import timestamp
 from coord._features.jobs.store import CoordinatorStore
 from coord._logs.logs import Log
 from coord._platform.clock import clock
-from coord._platform.mutexes import new_lock
 from coord._platform.threads import ReentrantEvent, start_thread, wait_in_slices
 from coord._records.cancelled_run import CancelledRun
 from coord._records.work import Work
@@ -87,7 +86,7 @@ class JobCache:
         #: The seconds by which this machine's clock is known to be ahead. The next refresh subtracts them.
         self.clock_error = 0.0
         self._history = HistoryCache()
-        self._lock = new_lock()
+        self._lock = threading.Lock()
         #: Set when the latest refresh has ended.
         self._ended: ReentrantEvent | None = None
         self._expires_at, self._changed_at, self._failure = -math.inf, -math.inf, ""

@@ -261,7 +261,7 @@ class Candidate(Owner):
         return term is None or self.stuck.await_release(term)
 
     @contextmanager_with_backstop
-    def occupied(self, *, repeats: bool, resumes: bool = False) -> Generator[Loop, None, None]:
+    def occupied(self, *, repeats: bool, resumes: bool = False) -> Generator[Loop]:
         """Campaign for one call of `run` or `lead`, and resign when that call ends for any reason.
 
         resumes: the call is one term of an async `run`, so it must not undo a resignation between two terms.

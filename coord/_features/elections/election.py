@@ -206,7 +206,7 @@ class Election:
             return None
 
     @contextmanager_with_backstop
-    def lead(self, timeout: float | timedelta | None = -1) -> Generator[Leadership, None, None]:
+    def lead(self, timeout: float | timedelta | None = -1) -> Generator[Leadership]:
         """Return a context manager that waits to be elected on entry, and resigns on exit.
 
         Use it as `with election.lead() as leadership`. A request to transfer the leadership is refused.
@@ -400,7 +400,7 @@ def record_if_crash(election: Election, error: BaseException) -> None:
 
 
 @contextmanager
-def leading_repeatedly(election: Election) -> Generator[None, None, None]:
+def leading_repeatedly(election: Election) -> Generator[None]:
     """Let the `lead` blocks inside this block accept transfers, because the caller campaigns again after each."""
     election._candidate.has_resigned = False
     election._async_runs += 1

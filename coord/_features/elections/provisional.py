@@ -6,12 +6,12 @@ A process that stayed a candidate after a manual run would eventually lead, and 
 from __future__ import annotations
 
 import os
+import threading
 
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.elections.candidate import Candidate, Origin, Settings, candidates_for
 from coord._features.elections.leadership import calls_of
 from coord._features.elections.term import Cause, Term
-from coord._platform.mutexes import new_rlock
 
 
 class _ProvisionalCandidate(Candidate):
@@ -29,7 +29,7 @@ class ProvisionalCampaign:
     """The runs of one process that limit its campaign for one election."""
 
     def __init__(self) -> None:
-        self._lock = new_rlock()
+        self._lock = threading.RLock()
         self._pid = os.getpid()
         self._runs: set[object] = set()
         self._candidate: _ProvisionalCandidate | None = None

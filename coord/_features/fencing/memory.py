@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 from coord._features.fencing.store import reject_stale
-from coord._platform.mutexes import new_rlock
 
 
 class _NewestToken:
@@ -17,14 +17,14 @@ class _NewestToken:
     def __init__(self) -> None:
         self.token = 0
         #: Held while the token is compared, and throughout `writing`.
-        self.lock = new_rlock()
+        self.lock = threading.RLock()
 
 
 class MemoryStore:
     """Thread-safe token storage in a dict."""
 
     def __init__(self) -> None:
-        self._lock = new_rlock()
+        self._lock = threading.RLock()
         self._tokens: dict[str, _NewestToken] = {}
 
     def _of(self, resource: str) -> _NewestToken:

@@ -30,7 +30,7 @@ class SqliteConnectionStore(SqlStore):
     def advance(self, resource: str, token: int) -> int:
         connection = self._connection
         if not connection.in_transaction:
-            # `autocommit` was added in Python 3.12. Unless it is True or False, `isolation_level` applies.
+            # Unless `autocommit` is True or False, `isolation_level` applies.
             autocommit = getattr(connection, "autocommit", -1)
             if autocommit is True or (autocommit is not False and connection.isolation_level is None):
                 raise ConfigurationError(
@@ -146,7 +146,7 @@ def _locked_is_unavailable(what: str, remedy: str) -> Iterator[None]:
     try:
         yield
     except sqlite3.OperationalError as error:
-        # Match "database is locked", "database table is locked" and so on, because error codes need Python 3.11.
+        # "database is locked", "database table is locked" and so on
         if "locked" not in str(error):
             raise
         raise Unavailable(

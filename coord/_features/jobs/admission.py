@@ -91,7 +91,7 @@ class Admission:
                 else:
                     result = step()
 
-    def steps(self, waits: bool, timeout: float | None) -> Generator[Step, Any, None]:
+    def steps(self, waits: bool, timeout: float | None) -> Generator[Step, Any]:
         """Yield the actions to perform, and receive their results. Call `abandon` after an exception.
 
         `waits` is whether the call waits for another worker's run. `timeout` limits all waits. Raises Unavailable if

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import threading
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
@@ -24,7 +25,6 @@ from coord._features.locks.hold_state import state_of
 from coord._features.locks.lock import gate_notice, has_outage
 from coord._features.work import WorkCall
 from coord._logs.logs import Log
-from coord._platform.mutexes import new_lock
 from coord._process.server import recycling_postponed
 from coord._records.job_trigger import Trigger, run_command
 from coord._records.names import item_of, set_of, shown_job
@@ -124,7 +124,7 @@ class ScheduleCheck:
         #: Undoes what keeps the process alive for the run.
         self._cleanup = ExitStack()
         #: Acquired permanently by the first call of `_end`. The plan then belongs to the timer.
-        self._ended = new_lock()
+        self._ended = threading.Lock()
 
     @property
     def is_stuck(self) -> bool:

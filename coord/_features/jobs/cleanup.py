@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Callable
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from coord._consensus.machine.job_selection import SAMPLE, SAMPLE_MAX
 from coord._consensus.machine.records import KeyRecord
@@ -26,7 +26,6 @@ from coord.errors import Conflict, CoordError, QuotaExceeded
 
 _log = Log("coord.jobs")
 
-T = TypeVar("T")
 
 #: How many records of superseded periods a job keeps, unless it has `attempts=1`: a deleted key could run again.
 PERIODS_MAX = 1000
@@ -51,7 +50,7 @@ class _JobEntries(NamedTuple):
     is_partial: bool
 
 
-def commit_start(caller: Caller, period: Period, commit: Callable[[], T], *, in_batch: bool = False) -> T:
+def commit_start[T](caller: Caller, period: Period, commit: Callable[[], T], *, in_batch: bool = False) -> T:
     """Call `commit` to record the start of `period`. If a cleanup is due, first delete the job's old records.
 
     If the commit exceeds a quota, more records are deleted and the commit is retried. The caller must hold the job's

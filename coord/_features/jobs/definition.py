@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Mapping, Sequence
-from datetime import datetime, timedelta, timezone, tzinfo
+from datetime import UTC, datetime, timedelta, tzinfo
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 from zoneinfo import ZoneInfo
@@ -293,7 +293,7 @@ def zone_name(tz: str | tzinfo) -> str:
     """Return the name under which the group stores a time zone. `Timetable` validates it."""
     if not isinstance(tz, tzinfo):
         return tz
-    if tz == timezone.utc:
+    if tz == UTC:
         return "UTC"
     if isinstance(tz, ZoneInfo) and tz.key is not None:
         return tz.key

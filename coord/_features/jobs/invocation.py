@@ -34,7 +34,6 @@ from coord._features.running.enclosing import call_for, enclosing_works
 from coord._features.running.recording import record_loss
 from coord._features.running.skips import Skipper
 from coord._logs.logs import Log
-from coord._platform.mutexes import new_lock
 from coord._platform.threads import BRIEF_WAIT_SECONDS
 from coord._records.job_attempts import ERROR_LENGTH_MAX, attempts_in
 from coord._records.job_record import RunRecord
@@ -129,9 +128,9 @@ class JobInvocation:
         self._store, self._period, self._time_limit = store, period, time_limit
         self._recorder = RunRecorder(store, period, history)
         #: A cancelled task calls `finish` while `begin` may be in flight on another thread.
-        self._begin_lock = new_lock()
+        self._begin_lock = threading.Lock()
         #: Acquired permanently by the first of `finish`, `abandon` and a cancellation, which then ends the run.
-        self._end_lock = new_lock()
+        self._end_lock = threading.Lock()
         #: Set once a cancellation has been recorded.
         self._cancellation: threading.Event | None = None
         #: The thread under which `stop` sees this run, from `enter` until `finish`.

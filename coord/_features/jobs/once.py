@@ -17,7 +17,6 @@ from collections.abc import Callable
 from dataclasses import dataclass, fields
 from datetime import datetime, timedelta, tzinfo
 from functools import partial
-from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Protocol, overload
 
 from coord._consensus.machine.values import encode_value
@@ -62,8 +61,6 @@ from coord._records.names import KEY_LOCKS_LABEL, job_lock, key_job, set_of, slo
 from coord.errors import ConfigurationError
 
 if TYPE_CHECKING:
-    from typing_extensions import Unpack
-
     from coord._features import signatures as types
     from coord._features.config.config_map import ConfigMap
     from coord._features.locks.hold import Hold
@@ -153,9 +150,6 @@ class Job(Protocol[JobResult, JobParameters]):
 
     In annotations, write `Job`, `Job[Result]` or `Job[Result, [Parameter, ...]]`.
     """
-
-    if not TYPE_CHECKING:
-        __class_getitem__ = classmethod(GenericAlias)  # type parameters have no defaults before Python 3.13
 
     @overload
     def __call__(self, *arguments: JobParameters.args, **keywords: JobParameters.kwargs) -> JobResult | None: ...
@@ -257,9 +251,9 @@ class JobDecorator(Protocol):
     @overload
     def __call__(self, fn: types.ClassMethod[T], /) -> Job[T, ...]: ...
     @overload
-    def __call__(self, fn: types.Method[P, T, Unpack[types.Types]], /) -> _MethodJob[T, P]: ...
+    def __call__(self, fn: types.Method[P, T, *types.Types], /) -> _MethodJob[T, P]: ...
     @overload
-    def __call__(self, fn: types.Positional[P, T, Unpack[types.Types]], /) -> Job[T, P]: ...
+    def __call__(self, fn: types.Positional[P, T, *types.Types], /) -> Job[T, P]: ...
     @overload
     def __call__(self, fn: Callable[..., T], /) -> Job[T, ...]: ...
 

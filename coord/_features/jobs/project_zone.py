@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from datetime import datetime, timedelta, timezone, tzinfo
+from datetime import UTC, datetime, timedelta, tzinfo
 
 from coord._features.calls.caller import Caller, CallerVar
 from coord._records.timetable import Timetable
 from coord.errors import ConfigurationError
 
 #: The moments at which a zone's offsets are read. They are fixed, so that a restart cannot change the result.
-_WEEKS = [datetime(2027, 1, 1, tzinfo=timezone.utc) + timedelta(weeks=week) for week in range(53)]
+_WEEKS = [datetime(2027, 1, 1, tzinfo=UTC) + timedelta(weeks=week) for week in range(53)]
 
 
 class _Omitted(str):

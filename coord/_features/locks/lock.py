@@ -44,7 +44,6 @@ from coord._features.usage import guesses, misuse
 from coord._features.usage.arguments import FOREVER, check_name, check_number, check_ttl, timeout_seconds
 from coord._features.usage.reserved_names import warn_if_reserved
 from coord._platform.clock import clock
-from coord._platform.mutexes import new_rlock
 from coord._platform.scopes import Scope, calling_frame
 from coord._platform.statements import attach, with_backstop
 from coord._platform.threads import copy_error
@@ -228,7 +227,7 @@ class Lock:
         self._caller = caller_of(coordinator)
         self._key = self._caller, name
         self._until_commit = until_commit
-        self._mutex = new_rlock()
+        self._mutex = threading.RLock()
         self._pid = os.getpid()
         #: The latest hold, which may not be granted yet, and the thread or task that requested it (None for a `with`
         #: block).
@@ -456,7 +455,7 @@ class Lock:
         """
         if self._pid != os.getpid():
             # In a forked child the handle is free: its hold belongs to the parent.
-            self._mutex, self._hold, self._pid, self._unmatched_exits = new_rlock(), None, os.getpid(), 0
+            self._mutex, self._hold, self._pid, self._unmatched_exits = threading.RLock(), None, os.getpid(), 0
         if self._keep(hold, user) or self._reentrant:
             return
         busy, before = self._hold, self._user
@@ -599,7 +598,7 @@ class Acquisition:
 
     def steps(
         self, new_waiter: Callable[[Loop], W], is_nested: Callable[[], bool] | None = None
-    ) -> Generator[WaitStep[W] | Callable[[], Any], Any, None]:
+    ) -> Generator[WaitStep[W] | Callable[[], Any], Any]:
         """Yield the actions to perform, and receive their results.
 
         The result of a `WaitStep` is whether the response arrived in time. The result of a function, which may block,

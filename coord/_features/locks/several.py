@@ -12,7 +12,6 @@ from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 from types import FrameType, TracebackType
-from typing import Generic, TypeVar
 
 from coord._client.lock_request import OVER
 from coord._consensus.machine.commands import LOCK_NAME_BYTES_MAX
@@ -28,8 +27,6 @@ from coord._platform.clock import clock
 from coord._platform.scopes import Scope, calling_frame
 from coord._platform.statements import attach, with_backstop
 from coord.errors import AlreadyHeld, CoordError
-
-B = TypeVar("B")
 
 #: How long a failed acquisition waits for the group to confirm its releases, in seconds. It exceeds the timeout by this
 #: much in an outage.
@@ -132,7 +129,7 @@ class Releases:
         return is_decided and self._now() >= self._deadline
 
 
-class DirectBlock(Generic[B]):
+class DirectBlock[B]:
     """A handle's open block that is not a statement, as in an `ExitStack`. Its `__exit__` does not identify it.
 
     The locks are exclusive, so a second block can start only if the first has lost or released all of them.

@@ -13,7 +13,7 @@ from collections.abc import Callable, Generator
 from contextvars import ContextVar, copy_context
 from dataclasses import dataclass
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from coord._client.lease import Lease
 from coord._client.loop import Loop
@@ -22,8 +22,6 @@ from coord._features.running.seen import HoldLosses, RunLosses
 from coord._platform.observed_events import Flag
 from coord._platform.statements import contextmanager_with_backstop
 from coord.errors import CoordError
-
-T = TypeVar("T")
 
 
 class WorkHold(Protocol):
@@ -124,7 +122,7 @@ def _remove(entry: _Entry) -> None:
 
 
 @contextmanager_with_backstop
-def working_under(hold: WorkHold, *, job: JobHolds | None = None, kind: Kind = LEADER) -> Generator[None, None, None]:
+def working_under(hold: WorkHold, *, job: JobHolds | None = None, kind: Kind = LEADER) -> Generator[None]:
     """Record that the block is the function of `job`, or else the function of the leadership or shard `hold`."""
     kind = kind if job is None else JOB
     run = None if job is None else job.losses
@@ -145,7 +143,7 @@ def working_under(hold: WorkHold, *, job: JobHolds | None = None, kind: Kind = L
 
 
 @contextmanager_with_backstop
-def full_timeouts() -> Generator[None, None, None]:
+def full_timeouts() -> Generator[None]:
     """Let the block's calls wait as usual, even if an enclosing function loses its term."""
     entry = _FullTimeouts()
     try:
@@ -155,7 +153,7 @@ def full_timeouts() -> Generator[None, None, None]:
         _remove(entry)
 
 
-def call_for(run: RunLosses | None, function: Callable[[], T]) -> T:
+def call_for[T](run: RunLosses | None, function: Callable[[], T]) -> T:
     """Call `function`, and record the losses that it sees for `run`. None discards them."""
     if current_run() is run:
         return function()
@@ -164,7 +162,7 @@ def call_for(run: RunLosses | None, function: Callable[[], T]) -> T:
     return context.run(function)
 
 
-def for_caller(function: Callable[[], T]) -> Callable[[], T]:
+def for_caller[T](function: Callable[[], T]) -> Callable[[], T]:
     """Wrap a function for another thread, so that the losses that it sees are recorded for the caller's run."""
     return function if (run := current_run()) is None else partial(call_for, run, function)
 

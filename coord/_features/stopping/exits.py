@@ -69,11 +69,6 @@ def running() -> list[Stoppable]:
     return _started.all() if _pid == os.getpid() else []
 
 
-def is_exiting() -> bool:
-    """Return whether the main thread has reached the end of the program."""
-    return _has_main_ended or not threading.main_thread().is_alive()
-
-
 def exit_on_sigterm(wanted: bool) -> None:
     """If `wanted` is true, make SIGTERM call `sys.exit`, so that `with` blocks exit and running objects are stopped.
 
@@ -138,7 +133,7 @@ def _stop_without_python_exit() -> None:
 
 
 def _stop_after_threads() -> None:
-    """Stop all objects once the application's threads have ended. Before Python 3.13, finalizers run earlier."""
+    """Stop all objects once the application's threads have ended."""
 
     def wait_and_stop() -> None:
         while threads := exit_threads.application_threads():

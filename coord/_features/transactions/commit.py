@@ -169,7 +169,7 @@ class Commit:
         self._state = _UNKNOWN
         try:
             self._ending.call(branch.participant.tpc_commit)
-        except (TransactionAborted, HeuristicMixed):
+        except TransactionAborted, HeuristicMixed:
             self._state = ABORTED
             raise
         self._state = COMMITTED

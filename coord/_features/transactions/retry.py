@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
 
 from coord._features.calls.caller import Caller
 from coord._features.running import lost_terms
@@ -13,8 +12,6 @@ from coord._features.usage.arguments import check_number
 from coord._features.usage.callbacks import check_result, check_sync
 from coord._logs.logs import Log
 from coord.errors import TransactionAborted, Unavailable
-
-T = TypeVar("T")
 
 _log = Log("coord.transactions")
 
@@ -50,7 +47,7 @@ def _is_retryable(tx: DistributedTransaction, error: Exception) -> bool:
     return error is refusal_of(tx) or is_transient(error)
 
 
-def run_transaction(
+def run_transaction[T](
     caller: Caller,
     begin: Callable[[], DistributedTransaction],
     fn: Callable[[DistributedTransaction], T],

@@ -9,9 +9,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
 from functools import partial
 from inspect import isasyncgenfunction, isawaitable, iscoroutinefunction, isgeneratorfunction, isroutine
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 _REMEDY = "Pass a regular function that does its work before it returns. For async functions, use coord.aio."
 
@@ -49,7 +47,7 @@ def check_sync(fn: Any, what: str) -> None:
         raise _would_not_run(fn, what, _REMEDY)
 
 
-def check_result(result: T, what: str) -> T:
+def check_result[T](result: T, what: str) -> T:
     """Return a callback's `result`, or raise TypeError if the result is an awaitable or a generator.
 
     Use this where the callback's value or completion matters. A coroutine is closed, so that it cannot run later.

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable
 from functools import update_wrapper, wraps
 from inspect import isfunction, signature
@@ -11,7 +10,6 @@ from typing import Any, NoReturn, TypeVar, cast
 from coord._features.usage import misuse
 
 F = TypeVar("F", bound=Callable[..., Any])
-C = TypeVar("C", bound=type)
 
 _CREATE = 'Create one with `here = coord.from_env(data_dir="data")`'
 #: Names from other libraries, and from the handles of a coordinator.
@@ -112,12 +110,8 @@ class _Decorator:
     """The result of a call such as `locked(name)`, which is easily mistaken for a lock or a check."""
 
     # Only the method that Python looks up first is defined. With both, this would count as a context manager.
-    if sys.version_info >= (3, 14):
-        __exit__ = _NOT_A_BLOCK
-        __aexit__ = _NOT_AN_ASYNC_BLOCK
-    else:
-        __enter__ = _NOT_A_BLOCK
-        __aenter__ = _NOT_AN_ASYNC_BLOCK
+    __exit__ = _NOT_A_BLOCK
+    __aexit__ = _NOT_AN_ASYNC_BLOCK
 
     def __init__(self, decorate: Callable[..., Any], method: str, name: object) -> None:
         update_wrapper(self, decorate)
@@ -132,13 +126,3 @@ class _Decorator:
     def __bool__(self) -> bool:
         misuse.warn_about_truth(self._method, self._name)
         return True
-
-
-def only_async_with(cls: C) -> C:
-    """Explain a plain `with`. Python 3.14 does that itself, because it looks for `__exit__` first.
-
-    `__exit__` must stay absent, or the class would count as an AbstractContextManager.
-    """
-    hint = f"This {cls.__name__} is from coord.aio, so it needs `async with`. In synchronous code, use `here.sync`."
-    cast(Any, cls).__enter__ = _Missing(hint)
-    return cls

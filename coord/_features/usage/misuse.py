@@ -10,7 +10,7 @@ from concurrent.futures import Future
 from contextlib import AsyncContextDecorator, ContextDecorator
 from contextvars import ContextVar
 from inspect import isgenerator
-from typing import Any, TypeVar
+from typing import Any
 
 from coord._features.usage.arguments import check_blocking
 from coord._logs.logs import Log
@@ -21,7 +21,6 @@ from coord._platform.threads import LoopFuture
 
 _log = Log("coord.usage")
 
-T = TypeVar("T")
 
 #: The prefix of coord's own config keys.
 _OWN_KEYS = "coord/"
@@ -92,7 +91,7 @@ class _Omitted(int):
 NO_TIMEOUT: Any = _Omitted(-1)
 
 
-def check_acquire(lock: str, handle_timeout: float | None, blocking: object, timeout: T) -> T | int:
+def check_acquire[T](lock: str, handle_timeout: float | None, blocking: object, timeout: T) -> T | int:
     """Check the arguments of `acquire`, and return its timeout."""
     if timeout is not NO_TIMEOUT:
         return timeout

@@ -76,7 +76,7 @@ class RoleDriver:
         if dns is None:
             return members
         answer = dns(False)
-        # Lookups fail while the name server is down, and at interpreter exit on Python 3.12, which starts no threads.
+        # Lookups fail while the name server is down.
         listed = self._seed_list.addresses if answer.error else answer.addresses
         members = [member._replace(listed=records[member.name].address in listed) for member in members]
         # New hosts cannot find a group that DNS omits. It must find and probe them before they bootstrap another.

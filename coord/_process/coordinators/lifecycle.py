@@ -37,7 +37,6 @@ from coord._logs.warn_once import WarnOnce
 from coord._platform import forks
 from coord._platform.clock import clock
 from coord._platform.interrupts import call_locked
-from coord._platform.mutexes import new_rlock
 from coord._platform.threads import Bell, is_awaited, wait_in_slices
 from coord._process import delayed, server, startups, uwsgi
 from coord._process.coordinators.serving import Serving
@@ -280,7 +279,7 @@ class Lifecycle:
             return True
         try:
             self._threads.outlast_outage(is_wanted, self._timeout)
-        except (ClosedError, Unavailable):
+        except ClosedError, Unavailable:
             if not self._is_stopped_before_start:
                 raise
         return is_wanted() and not self._is_stopped_before_start
@@ -321,7 +320,7 @@ class Lifecycle:
                 raise Unavailable(f"Another call is still stopping {self.name!r} after {timeout:g} s. Retry later.")
             act(time_left(deadline, clock()))
 
-        lock = self._locks.setdefault("start", new_rlock())
+        lock = self._locks.setdefault("start", threading.RLock())
         if not wait_in_slices(partial(call_locked, lock, act_after_stops), max(0.0, timeout)):
             raise Unavailable(f"Another call is still starting {self.name!r} after {timeout:g} s. Retry later.")
 

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 Summary = dict[str, Any]
 
 
-def summaries(settings: Settings) -> Generator[Summary | CommandError, None, None]:
+def summaries(settings: Settings) -> Generator[Summary | CommandError]:
     """Yield the current summary, or the reason why there is none. Reconnects after an error."""
     while True:
         try:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import random
+import socket
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
@@ -27,7 +28,6 @@ from coord._entry_points.client import Client
 from coord._features.calls.caller import caller_of
 from coord._features.coordinator import Coordinator, backend_of, set_backend
 from coord._platform.clock import clock
-from coord._platform.sockets import socket_pair
 from coord._platform.threads import Cancellation, Cancelled, Waitable, join
 from coord.errors import CoordError
 from coord.options import Options
@@ -160,7 +160,7 @@ class InProcessConnection(ControlClient):
         """Start a hold or a status query. Its responses arrive on a socket, which the command polls with others."""
         with self._translate_errors():
             arguments = as_received(arguments)
-        self._socket, theirs = socket_pair()
+        self._socket, theirs = socket.socketpair()
         self._socket.setblocking(False)
         self._reader = FrameReader()
 

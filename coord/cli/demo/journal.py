@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import json
+import threading
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
 from coord._platform.clock import clock
-from coord._platform.mutexes import new_lock
 
 Kind = Literal["started", "elected", "flag", "holding", "invoice", "stalled", "paused", "replica", "failed"]
 
@@ -33,7 +33,7 @@ class Writer:
     def __init__(self, path: Path, worker: str) -> None:
         self._file = path.open("ab", buffering=0)
         self._worker = worker
-        self._lock = new_lock()
+        self._lock = threading.Lock()
 
     def write(self, kind: Kind, *, at: float | None = None, **fields: Any) -> None:
         entry = Entry(self._worker, kind, clock() if at is None else at, **fields)

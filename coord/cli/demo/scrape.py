@@ -16,7 +16,7 @@ def scrape(address: str) -> list[str]:
         with closing(HTTPConnection(address, timeout=_TIMEOUT_SECONDS)) as connection:
             connection.request("GET", "/metrics")
             page = connection.getresponse().read().decode()
-    except (OSError, HTTPException):
+    except OSError, HTTPException:
         return []
     lines = {line.partition("{")[0]: line for line in page.splitlines()}
     return [lines[name] for name in _SHOWN] if lines.keys() >= set(_SHOWN) else []

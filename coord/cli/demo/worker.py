@@ -111,7 +111,7 @@ class Worker:
             try:
                 action()
                 return
-            except (coord.RetryableError, coord.OutcomeUnknown, coord.OwnershipError):
+            except coord.RetryableError, coord.OutcomeUnknown, coord.OwnershipError:
                 self.ending.wait(_WORK_SECONDS)
 
 

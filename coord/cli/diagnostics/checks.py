@@ -269,7 +269,7 @@ def check_unknown_group(setup: MemberSetup) -> Finding | None:
         identity = read_identity(OsFiles(), setup.data_dir)
     except NotADirectoryError:
         return None  # `check_directory` reports it
-    except (DamagedIdentity, OSError, CoordError):
+    except DamagedIdentity, OSError, CoordError:
         return Finding(
             "health", WARNING, "the directory's member is unknown", why, "Fix the directory's problem first."
         )
@@ -565,7 +565,7 @@ def check_group(setup: MemberSetup, answers: Mapping[str, ProbeResult]) -> Findi
         return Finding("group", ERROR, conflict, why, "Keep only one group. This check passes once the member starts.")
     try:
         identity = read_identity(OsFiles(), setup.data_dir)
-    except (DamagedIdentity, OSError, CoordError):
+    except DamagedIdentity, OSError, CoordError:
         return None  # `check_directory` reports it
     own = identity.group_number if identity is not None else 0
     others = [name for name, answer in answers.items() if own and answer.group_number not in (0, own)]

@@ -120,6 +120,6 @@ def _is_factory(found: Any) -> bool:
     """Return whether `found` can be called without arguments, unlike a WSGI or ASGI application."""
     try:
         inspect.signature(found).bind()
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return False
     return True

@@ -146,7 +146,7 @@ def _report(args: argparse.Namespace, result: object, *lines: str) -> int:
 def _operator() -> str:
     try:
         user = os.environ.get("SUDO_USER") or getpass.getuser()
-    except (KeyError, OSError, ImportError):  # a container's user often has no name, and Windows has no `pwd`
+    except KeyError, OSError, ImportError:  # a container's user often has no name, and Windows has no `pwd`
         user = current_user()
     return f"{user}@{socket.gethostname()}"
 

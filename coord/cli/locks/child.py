@@ -239,7 +239,7 @@ class _Watchdog:
         read, self._write = os.pipe()
         os.set_blocking(self._write, False)
         with warnings.catch_warnings():
-            # The watchdog needs no lock that another thread could hold. If warnings are errors, Python 3.15 raises this
+            # The watchdog needs no lock that another thread could hold. If warnings are errors, Python raises this
             # one after the fork.
             warnings.filterwarnings("ignore", "This process .* is multi-threaded", DeprecationWarning)
             self._pid = os.fork()

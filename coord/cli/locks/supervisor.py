@@ -343,7 +343,7 @@ class Supervisor:
                     self._waiting(holder)
         except CommandError as error:
             hold.problem = error
-        except (TypeError, ValueError, IndexError):
+        except TypeError, ValueError, IndexError:
             hold.problem = CommandError("the node sent a lock update in an unknown format")
 
 

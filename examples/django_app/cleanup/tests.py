@@ -1,6 +1,6 @@
 """Tests of the job and the view. Each test has an empty group in memory, and never opens the real data directory."""
 
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 from django.contrib.sessions.models import Session
 from django.test import TestCase
@@ -9,7 +9,7 @@ import coord.testing
 from cleanup.jobs import clear_sessions
 from coord.contrib.django import here
 
-DUE = datetime(2026, 1, 1, tzinfo=timezone.utc)
+DUE = datetime(2026, 1, 1, tzinfo=UTC)
 
 
 class ClearSessionsTest(TestCase):

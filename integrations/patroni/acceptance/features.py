@@ -46,7 +46,7 @@ def run(feature, given):
     try:
         (result,) = json.loads((directory / "result.json").read_text())
         counts = Counter(each["status"] for each in result["elements"] if each["type"] == "scenario")
-    except (OSError, ValueError, KeyError):
+    except OSError, ValueError, KeyError:
         counts = Counter()
     passed = status == 0 and bool(counts)
     told = ", ".join(f"{count} {outcome}" for outcome, count in counts.items())

@@ -3,14 +3,9 @@
 from __future__ import annotations
 
 import argparse
-import sys
-
-import pytest
 
 from coord._backends.settings import Settings
 from coord.cli.cluster.settings import add_arguments, settings_of
-
-needs_toml = pytest.mark.skipif(sys.version_info < (3, 11), reason="platform: tomllib came with Python 3.11")
 
 
 def read(*flags: str, **environment: str) -> Settings:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from pathlib import Path
 
 import pytest
@@ -12,7 +11,7 @@ from coord._backends.settings import Settings
 from coord.errors import ConfigurationError
 from coord.options import Options
 from coord.peer_list import read as parse_peers
-from pure.cli.settings_files import needs_toml, read
+from pure.cli.settings_files import read
 
 FILE = """
 name = "file"
@@ -71,7 +70,6 @@ def test_the_environment_alone() -> None:
     assert found.options == Options(heartbeat=0.1, priority=3)
 
 
-@needs_toml
 def test_flags_override_variables_and_variables_override_the_file(tmp_path: Path) -> None:
     path = tmp_path / "node.toml"
     path.write_text(FILE)
@@ -83,7 +81,6 @@ def test_flags_override_variables_and_variables_override_the_file(tmp_path: Path
     assert read(COORD_CONFIG=str(path)).name == "file"
 
 
-@needs_toml
 @pytest.mark.parametrize(
     ("text", "problem"),
     [
@@ -103,14 +100,8 @@ def test_an_invalid_file_is_rejected(tmp_path: Path, text: str, problem: str) ->
     assert str(path) in refusal("--config", str(path))
 
 
-@needs_toml
 def test_a_missing_file_is_rejected() -> None:
     assert refusal("--config", "/nowhere") == "/nowhere cannot be read: No such file or directory"
-
-
-@pytest.mark.skipif(sys.version_info >= (3, 11), reason="platform: tomllib came with Python 3.11")
-def test_before_python_3_11_a_file_is_refused() -> None:
-    assert "flags or environment variables instead" in refusal("--config", "/nowhere")
 
 
 @pytest.mark.parametrize(
@@ -168,7 +159,6 @@ def test_metric_patterns_are_strings(text: str, patterns: tuple[str, ...]) -> No
     assert read("-d", "/d", COORD_OPTIONS=f"metric_patterns={text} priority=1").options.metric_patterns == patterns
 
 
-@needs_toml
 def test_metric_patterns_in_a_file(tmp_path: Path) -> None:
     (tmp_path / "node.toml").write_text('[options]\nmetric_patterns = ["customer/*"]\n')
     assert read("-d", "/d", "--config", str(tmp_path / "node.toml")).options.metric_patterns == ("customer/*",)
@@ -186,7 +176,6 @@ def test_lists_with_line_breaks_and_a_trailing_comma(monkeypatch: pytest.MonkeyP
     assert parse_peers("env:MEMBERS", "--peers") == {"a": "ipc:///a", "b": "ipc:///b"}
 
 
-@needs_toml
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_a_utf_8_file_is_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, encoding: str) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
@@ -195,7 +184,6 @@ def test_a_utf_8_file_is_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, e
     assert (found.metrics, found.data_dir) == ("9464", f"{tmp_path}/a")
 
 
-@needs_toml
 @pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "cp1252"])
 def test_a_file_in_another_encoding_is_refused(tmp_path: Path, encoding: str) -> None:
     (file := tmp_path / "node.toml").write_text('# café\r\ndata_dir = "/a"\r\n', encoding=encoding)
@@ -209,7 +197,6 @@ def test_huge_numbers_are_refused() -> None:
     assert "COORD_EXPECT must be an integer" in refusal("-d", "/d", COORD_EXPECT="9" * 5000)
 
 
-@needs_toml
 def test_the_settings_of_an_elastic_group_in_all_three_places(tmp_path: Path) -> None:
     seeds = "dns+tcp://orders:7400"
     (file := tmp_path / "coord.toml").write_text(f'seeds = "{seeds}"\nvoters = 5\non_majority_lost = "recover"')

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import argparse
-import sys
 import time
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 import pytest
 from hypothesis import given
@@ -18,7 +17,7 @@ from coord.cli.connection.stopped import _ago
 from coord.cli.output import local_time, zoned_time
 from coord.cli.parser import actions_of
 from coord.errors import ConfigurationError
-from pure.cli.settings_files import needs_toml, read
+from pure.cli.settings_files import read
 
 DURATIONS = {
     0.0: ["0", "0s", "PT0S"],
@@ -103,7 +102,6 @@ def test_a_malformed_time_is_refused_with_examples(text):
         parse_time(text)
 
 
-@pytest.mark.skipif(sys.version_info < (3, 11), reason="platform: Python 3.10 never accepted these forms")
 @pytest.mark.parametrize("text", ["2026-W51-7", "2026-12-20_02:00", "2026-12-20+02:00", "2026-12-20T0200+010030"])
 def test_the_rare_forms_of_earlier_releases_keep_their_meaning(text):
     assert parse_time(text) == datetime.fromisoformat(text)
@@ -119,7 +117,7 @@ def set_zone():
 @pytest.mark.parametrize("zone", ["UTC0", "CET-1CEST,M3.5.0,M10.5.0/3", "<+0545>-5:45", "<-03>3", "ChST-10"])
 def test_printed_times_are_read_back_even_in_a_repeated_hour(set_zone, zone):
     set_zone(zone)
-    change = datetime(2026, 10, 25, 1, tzinfo=timezone.utc).timestamp()
+    change = datetime(2026, 10, 25, 1, tzinfo=UTC).timestamp()
     for moment in (change + 1800 * step for step in range(-4, 4)):
         for printed in (zoned_time(moment), period_key(moment), str(moment)):
             assert (parsed := parse_time(printed)).tzinfo is not None
@@ -144,7 +142,6 @@ def test_the_options_variable_takes_durations(text):
     assert (options.session_ttl, options.heartbeat, options.election_timeout) == (90, 0.1, (1.5, 3))
 
 
-@needs_toml
 def test_the_settings_file_takes_durations(tmp_path):
     (path := tmp_path / "coord.toml").write_text('[options]\nsession_ttl = "2 minutes"\nelection_timeout = [1, "2s"]')
     options = read("-d", "/data", COORD_CONFIG=str(path)).options

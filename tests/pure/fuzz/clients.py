@@ -248,7 +248,7 @@ class Harness:
         if len(fields) == len(kind.readers):
             try:
                 self.say(_ROUTES[self.chooser.byte() > 200], type(message)(*fields))
-            except (OverflowError, TypeError, ValueError):
+            except OverflowError, TypeError, ValueError:
                 return  # msgpack cannot encode this value
 
     def member(self) -> None:
@@ -271,7 +271,7 @@ class Harness:
         sender = _MEMBER._replace(group_number=self.replica.identity.group_number)
         try:
             frame = peer_codec.encode(sender, "a", message, version=NEWEST)
-        except (struct.error, OverflowError, TypeError, ValueError, AttributeError):
+        except struct.error, OverflowError, TypeError, ValueError, AttributeError:
             return
         self.iterate((b"member", frame))
 
@@ -288,6 +288,6 @@ class Harness:
 def _packed(command: list[Any]) -> bytes:
     try:
         packed: bytes = msgpack.packb(command)
-    except (OverflowError, TypeError, ValueError):
+    except OverflowError, TypeError, ValueError:
         return b"\xc1"
     return packed

@@ -76,7 +76,7 @@ def _tell(member: Target, sender: str, forger: _Forger, *, odd: bool) -> None:
     try:
         frame = peer_codec.encode(Identity(sender, 1, _GROUP), "a", message, version=NEWEST)
         message = peer_codec.decode(frame, _ME).message
-    except (struct.error, BadFrame):
+    except struct.error, BadFrame:
         return
     befall(member, (sender, message, 0 if odd else 1))
 

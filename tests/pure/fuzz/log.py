@@ -85,7 +85,7 @@ def run(data: bytes) -> None:
     storage = samples.storage_on(disk)
     try:
         replica = _start(storage)
-    except (StorageError, IdentityError):
+    except StorageError, IdentityError:
         return
     finally:
         storage.close()
@@ -142,7 +142,7 @@ def _follow(replica: Replica) -> None:
         try:
             frame = encode(leader, core.name, message)
             decode(frame, replica.identity)
-        except (struct.error, BadFrame):
+        except struct.error, BadFrame:
             return  # no real leader reaches such a term or index
         replica.iterate(10.0, [(b"", frame)])
 

@@ -116,7 +116,7 @@ def repaired_file(data: bytes) -> bytes:
         row = msgpack.unpackb(meta)
         row[6], row[7] = len(content), hashlib.sha256(content).digest()
         meta = msgpack.packb(row)
-    except (ValueError, TypeError, IndexError, KeyError, msgpack.UnpackException):
+    except ValueError, TypeError, IndexError, KeyError, msgpack.UnpackException:
         pass
     return data[:_HEADER_BYTES] + content + meta + struct.pack("<II", len(meta), zlib.crc32(meta)) + data[-8:]
 
@@ -135,5 +135,5 @@ def _read_file(data: bytes) -> None:
         assert read_meta(disk, _PATH) == newest
         verify_content(disk, _PATH, newest)
         Machine().restore([store.read(newest.index, 0, newest.size)])
-    except (DamagedSnapshot, DamagedState):
+    except DamagedSnapshot, DamagedState:
         return

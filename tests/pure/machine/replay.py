@@ -1,7 +1,6 @@
-"""Replays entries on the state machine in another process, with another Python version or hash seed.
+"""Replays entries on the state machine in another process, with another hash seed.
 
-As a script, it answers each JSON line with a JSON line until its input ends. It imports only the state machine, so the
-interpreter needs only msgpack.
+As a script, it answers each JSON line with a JSON line until its input ends.
 """
 
 from __future__ import annotations
@@ -9,19 +8,13 @@ from __future__ import annotations
 import hashlib
 import json
 import sys
-import types
-from pathlib import Path
 from typing import Any
+
+from coord._consensus.machine.state_machine import Machine
+from coord._consensus.wire.version import NEWEST
 
 #: (index, term, time, payload) of each entry.
 Entries = list[tuple[int, int, int, bytes]]
-
-
-def bare_coord(package: str) -> None:
-    """Register `coord` as a package without running its `__init__.py`."""
-    module = types.ModuleType("coord")
-    module.__path__ = [package]
-    sys.modules["coord"] = module
 
 
 def account(entries: Entries, cut_after: int) -> dict[str, Any]:
@@ -29,9 +22,6 @@ def account(entries: Entries, cut_after: int) -> dict[str, Any]:
 
     A second machine continues from a snapshot that is taken after `cut_after` entries.
     """
-    from coord._consensus.machine.state_machine import Machine
-    from coord._consensus.wire.version import NEWEST
-
     machine, other = Machine(), Machine()
     machine.protocol = other.protocol = NEWEST
     replies, changes = [], hashlib.sha256()
@@ -61,14 +51,6 @@ def encode(entries: Entries, cut_after: int) -> str:
 
 
 def main() -> None:
-    package, spare = sys.argv[1:]
-    bare_coord(package)
-    # Prefer this interpreter's own msgpack. The spare one may be compiled for another Python, and then falls back to
-    # its pure Python implementation.
-    sys.path.append(spare)
-    import msgpack
-
-    print(json.dumps([list(sys.version_info[:3]), list(msgpack.version), msgpack.Unpacker.__module__]), flush=True)
     for line in sys.stdin:
         rows, cut_after = json.loads(line)
         entries = [(index, term, time, bytes.fromhex(payload)) for index, term, time, payload in rows]
@@ -76,6 +58,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    # Remove this directory from the path, so that its modules cannot shadow the standard library.
-    sys.path[:] = [entry for entry in sys.path if Path(entry or ".").resolve() != Path(__file__).resolve().parent]
     main()

@@ -13,8 +13,6 @@ from coord._consensus.wire.client_messages import PAGE_BYTES, pages_of
 from coord._features.jobs.records import NEWEST, RECORDS, RETRY_DELAYS
 from pure.machine.applying import ID, apply, machine_after, spoiled
 
-pytestmark = pytest.mark.one_python
-
 TO = "etcd://there"
 CLOSE = commands.move(7, 20, 0, 0, OPEN, CLOSED, TO, "claim")
 UNDO = commands.move(7, 21, 0, 0, CLOSED, OPEN)

@@ -27,8 +27,6 @@ from coord._consensus.machine.commands import (
 from coord._consensus.machine.limits import Limits
 from coord._consensus.machine.state_machine import Machine
 
-pytestmark = pytest.mark.one_python
-
 GOOD: list[bytes] = [
     commands.open_session(UNSIGNED_MAX, "owner", 0, SIGNED_MAX, UNSIGNED_MAX),
     commands.open_session(1, "owner", 0, SIGNED_MAX, 0, True),

@@ -20,8 +20,6 @@ from coord._consensus.machine.expiry import Expiry
 from coord._consensus.machine.key_index import KeyIndex
 from coord._consensus.machine.records import Row, Write, make_row
 
-pytestmark = pytest.mark.one_python
-
 CODE = config_store.__file__
 
 

@@ -16,8 +16,6 @@ from coord._consensus.machine.state_machine import Machine, Outcome
 from pure.machine.histories import Historian
 from support.sample_sizes import seeds
 
-pytestmark = pytest.mark.one_python
-
 #: (index, term, time, payload)
 Entries = Sequence[tuple[int, int, int, bytes]]
 

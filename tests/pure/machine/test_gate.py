@@ -17,8 +17,6 @@ from coord._logs import logs
 from coord._member.epoch import CLOCK_SKEW, gate_command
 from pure.machine.lock_scenarios import EPOCH, MINUTE, A, B, C, Locks
 
-pytestmark = pytest.mark.one_python
-
 #: The TTL of the sessions that `Locks` opens, which belong to members.
 TTL = 10
 CLIENT = 77

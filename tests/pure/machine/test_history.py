@@ -16,8 +16,6 @@ from coord._consensus.machine.state_machine import Machine
 from coord._consensus.machine.state_snapshot import nothing
 from support.sample_sizes import seeds
 
-pytestmark = pytest.mark.one_python
-
 
 def put(key: str, revision: int, value: bytes = b"") -> Write:
     return key, None, make_row(key.encode(), value, revision, None, 0, 0)

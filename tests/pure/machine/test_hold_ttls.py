@@ -14,8 +14,6 @@ from coord._consensus.security.permissions import parse_permissions
 from coord.options import Options
 from pure.machine.applying import HOLD, ID, apply, machine_after, spoiled
 
-pytestmark = pytest.mark.one_python
-
 RENEW, WAIT = commands.renew_hold(7, 2, 0, "job", 1, 10), commands.acquire(7, 3, 0, "job", ttl=5, delay=3)
 each = pytest.mark.parametrize("payload", [RENEW, WAIT], ids=commands.kind_of)
 

@@ -13,8 +13,6 @@ from coord._consensus.machine.limits import RECORD_OVERHEAD_BYTES, Limits
 from coord._consensus.machine.state_machine import Machine
 from pure.machine.applying import apply, machine_after
 
-pytestmark = pytest.mark.one_python
-
 VALUE = bytes(100)
 #: Each gives jobs room for about 400 keys.
 each_limit = pytest.mark.parametrize("limits", [Limits(keys=200), Limits(state_bytes=75_000)], ids=["keys", "bytes"])

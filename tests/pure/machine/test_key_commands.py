@@ -16,8 +16,6 @@ from coord._features.calls.config_writes import outcome
 from coord.errors import CoordError, QuotaExceeded
 from pure.machine.applying import ID, apply, machine_after, spoiled
 
-pytestmark = pytest.mark.one_python
-
 PUT = commands.put(7, 2, 0, "p/k", b"v")
 RENEW, DELETE = commands.renew_key(7, 9, 0, "p/k", 5), commands.delete_prefix(7, 9, 0, "p/")
 COMPARE = commands.transaction(7, 9, 0, [commands.compare_value("p/k", b"v")], [])

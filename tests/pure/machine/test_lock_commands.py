@@ -15,8 +15,6 @@ from coord._consensus.machine.lock_table import CHANGED, GONE, NEW_HOLD
 from coord._consensus.machine.state_machine import TICK_LOCKS_MAX, Machine
 from pure.machine.lock_scenarios import EPOCH, TERM, A, B, C, Locks
 
-pytestmark = pytest.mark.one_python
-
 
 @pytest.fixture
 def locks() -> Locks:

@@ -20,8 +20,6 @@ from coord._consensus.machine.state_machine import Machine
 from pure.machine.lock_scenarios import A, B, C, Locks
 from support.sample_sizes import seeds
 
-pytestmark = pytest.mark.one_python
-
 STEPS = 300
 #: Name of each lock of the random histories, and its permits.
 NAMES = {"a": 1, "b": 1, "é/s": 2, "t": 3}

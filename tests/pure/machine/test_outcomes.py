@@ -15,8 +15,6 @@ from coord._consensus.machine.state_snapshot import MAGIC, DamagedState, read_st
 from coord._consensus.security.permissions import parse_permissions
 from pure.machine.applying import spoiled
 
-pytestmark = pytest.mark.one_python
-
 HOUR = RETENTION // 24
 
 

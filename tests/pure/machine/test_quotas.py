@@ -12,8 +12,6 @@ from coord._consensus.machine.state_snapshot import read_state
 from coord._consensus.machine.values import encode_value
 from pure.machine.applying import apply, machine_after
 
-pytestmark = pytest.mark.one_python
-
 TRUE = encode_value(True)
 each_limit = pytest.mark.parametrize("limits", [Limits(keys=1), Limits(state_bytes=300)], ids=["keys", "state_bytes"])
 

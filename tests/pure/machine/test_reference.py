@@ -16,8 +16,6 @@ from pure.machine.comparison import (
 from pure.machine.histories import SMALL, WIDE, Historian, newest_machine
 from support.sample_sizes import seeds
 
-pytestmark = pytest.mark.one_python
-
 
 @pytest.mark.parametrize("newest", [False, True])
 def test_every_reply_and_state_matches_the_reference(newest: bool) -> None:

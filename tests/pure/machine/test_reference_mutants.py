@@ -13,8 +13,6 @@ from coord._consensus.machine.state_snapshot import DamagedState
 from pure.fuzz import locks
 from support.rewrite import Edit, rewritten
 
-pytestmark = pytest.mark.one_python
-
 MUTANTS = {
     "a revocation ignores the token": Edit(lock_commands, "revoke", "token in (hold.token, hold.alias)", "True"),
     "a revocation hits every reader": Edit(lock_commands, "revoke", "hold.session == holder", "True"),
@@ -33,7 +31,7 @@ MUTANTS = {
 def _fails(data: bytes) -> bool:
     try:
         locks.run(data)
-    except (AssertionError, DamagedState):
+    except AssertionError, DamagedState:
         return True
     return False
 

@@ -1,7 +1,7 @@
 """For any history, a snapshot and restore at any point changes no hash, reply, change or snapshot byte.
 
 `tests/pure/machine/test_reference` compares fixed histories with a reference. Here they are generated, and include
-corrupt commands. `tests/real/machine/test_determinism` repeats them on other Python versions.
+corrupt commands. `tests/real/machine/test_determinism` repeats them in other processes.
 """
 
 from __future__ import annotations

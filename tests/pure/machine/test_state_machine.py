@@ -15,8 +15,6 @@ from coord._consensus.machine.sessions import CLOSED, ENDED_MAX, EXPIRED, OPENED
 from coord._consensus.machine.state_machine import TICK_KEYS_MAX, Machine
 from support.interruptions import at_line
 
-pytestmark = pytest.mark.one_python
-
 A, B = 7, 8
 TERM = 3
 

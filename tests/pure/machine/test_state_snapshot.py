@@ -26,8 +26,6 @@ from coord._consensus.machine.state_snapshot import (
 )
 from pure.machine.histories import WIDE, Historian
 
-pytestmark = pytest.mark.one_python
-
 
 def machine_with_a_past(seed: int = 3) -> Machine:
     """Return a machine after a random history that leaves rows in every table."""

@@ -13,8 +13,6 @@ from coord._consensus.machine.state_machine import Machine
 from coord._member.epoch import CLOCK_SKEW, epoch_at, gate_command, restore_command, start_command, token_at
 from pure.machine.lock_scenarios import EPOCH, MINUTE, A, B, Locks, open_gate
 
-pytestmark = pytest.mark.one_python
-
 OLD = 5
 NEW = 6
 TIMES = [MINUTE + second for second in (0.001, 1, 30, 49.9, 50.1, 59.99)]

@@ -15,8 +15,6 @@ from coord._consensus.security.permissions import DEFAULT_PERMISSIONS, parse_per
 from coord._features.calls.config_writes import outcome
 from pure.machine.applying import HOLD, ID, apply, machine_after, spoiled
 
-pytestmark = pytest.mark.one_python
-
 COMMANDS = [
     commands.commit(
         7, 2, 0, [HOLD, commands.compare_empty("e")], [commands.put_operation("k", b"v")], ID, ["p@1"], "m@1"

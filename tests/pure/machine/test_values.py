@@ -19,8 +19,6 @@ from coord._consensus.machine.values import DEPTH_MAX, UnstorableValue, Value, d
 from coord.errors import QuotaExceeded
 from coord.options import VALUE_BYTES_MAX
 
-pytestmark = pytest.mark.one_python
-
 TEXT = st.text(st.characters(exclude_categories=["Cs"]))
 LEAVES = (
     st.none()
@@ -46,9 +44,9 @@ def same(a: Any, b: Any) -> bool:
     if type(a) is not type(b):
         return False
     if isinstance(a, list):
-        return len(a) == len(b) and all(map(same, a, b))
+        return len(a) == len(b) and all(map(same, a, b, strict=True))
     if isinstance(a, dict):
-        return list(a) == list(b) and all(map(same, a.values(), b.values()))
+        return list(a) == list(b) and all(map(same, a.values(), b.values(), strict=True))
     if isinstance(a, float):
         return bool(a == b) and math.copysign(1, a) == math.copysign(1, b)
     return bool(a == b)

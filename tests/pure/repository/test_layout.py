@@ -6,8 +6,8 @@ import ast
 import configparser
 import io
 import re
-import sys
 import tokenize
+import tomllib
 from collections.abc import Iterator
 from graphlib import TopologicalSorter
 from pathlib import Path
@@ -331,10 +331,6 @@ def test_setup_cfg_lists_exactly_the_packages_on_disk() -> None:
 
 
 def test_uv_installs_the_clone_with_the_metadata_of_setup_cfg() -> None:
-    if sys.version_info < (3, 11):
-        pytest.skip("platform: tomllib needs Python 3.11")
-    import tomllib
-
     pyproject = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
     config = configparser.ConfigParser()
     config.read(ROOT / "setup.cfg")
@@ -359,15 +355,12 @@ def test_other_packages_reach_a_server_only_through_its_interface() -> None:
     assert {name.split(".")[1] for name, path in SOURCES.items() if imports(path) & servers} == {"_process"}
 
 
-def test_no_module_creates_a_raw_mutex() -> None:
-    """An interrupt could leave it held. Use `new_lock`, `new_rlock` or `InterruptSafeCondition`."""
-    kinds = "(?:R?Lock|Condition|(?:Bounded)?Semaphore|allocate_lock)"
+def test_no_module_creates_a_mutex_that_is_written_in_python() -> None:
+    """An interrupt could leave it held. Use a plain lock or `InterruptSafeCondition`."""
+    kinds = "(?:Condition|(?:Bounded)?Semaphore)"
     # A call, a factory that is passed by keyword, or an import that would hide both.
-    module = "(?:threading|_thread)"
-    raw = re.compile(rf"\b{module}\.{kinds}\(|= ?{module}\.{kinds}\b\(?|from {module} import .*\b{kinds}\b")
-    found = {name: len(uses) for name, path in SOURCES.items() if (uses := raw.findall(path.read_text("utf-8")))}
-    # Every request creates a `Waiter`, whose lock is a signal that no `with` statement uses.
-    assert found == {"coord._platform.mutexes": 2, "coord._platform.threads": 1}
+    raw = re.compile(rf"\bthreading\.{kinds}\(|= ?threading\.{kinds}\b|from threading import .*\b{kinds}\b")
+    assert not [name for name, path in SOURCES.items() if raw.search(path.read_text("utf-8"))]
 
 
 def test_only_the_platform_layer_locks_files() -> None:

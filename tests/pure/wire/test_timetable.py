@@ -133,7 +133,7 @@ def test_a_moment_is_in_the_zone_of_the_timetable():
 
 
 def test_the_path_depends_only_on_the_name_and_the_timetable():
-    class Text(str, enum.Enum):
+    class Text(str, enum.Enum):  # noqa: UP042 - unlike a StrEnum, it formats as its name
         WHEN, TZ = "0 2 * * *", "Europe/Berlin"
 
     # Stored: another hash would make every schedule look new after an upgrade.

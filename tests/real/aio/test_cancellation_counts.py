@@ -5,7 +5,6 @@ swallowed.
 """
 
 import asyncio
-import sys
 from contextlib import contextmanager, suppress
 
 import pytest
@@ -15,8 +14,6 @@ from coord._logs import logs
 from coord._platform.event_loops import Interruption
 from real.aio.support import lose_session, one, run
 from support.waiting import MAX_WAIT
-
-pytestmark = pytest.mark.skipif(sys.version_info < (3, 11), reason="platform: tasks do not count their cancellations")
 
 
 async def fail_in_group():

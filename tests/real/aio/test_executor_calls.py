@@ -386,7 +386,7 @@ def test_results_and_exceptions_of_calls_are_unchanged():
 
 def test_a_default_executor_may_pickle_the_function():
     class Pickling(ThreadPoolExecutor):
-        """Stands for the InterpreterPoolExecutor of Python 3.14."""
+        """Stands for an InterpreterPoolExecutor."""
 
         def submit(self, fn, /, *arguments):
             return super().submit(pickle.loads(pickle.dumps(fn)), *arguments)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import socket
-import sys
 import threading
 import time
 from collections.abc import Callable
@@ -271,7 +270,6 @@ def test_the_command_line_accepts_the_same_strings(tmp_path: Path) -> None:
     assert settings("--peers", "dns+tcp://app.internal:7400?members=3") == replace(WANTED, field="--peers")
     with pytest.raises(ConfigurationError, match=r"^COORD_PEERS: 'x' is not NAME=ADDRESS"):
         settings(COORD_PEERS="x")
-    if sys.version_info >= (3, 11):
-        file = tmp_path / "coord.toml"
-        file.write_text("peers = 'app-{0..2}.app:7400'\n")
-        assert settings("--config", str(file)) == PODS
+    file = tmp_path / "coord.toml"
+    file.write_text("peers = 'app-{0..2}.app:7400'\n")
+    assert settings("--config", str(file)) == PODS

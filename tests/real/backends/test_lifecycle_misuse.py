@@ -43,7 +43,7 @@ def in_child(function: Callable[[], object]) -> str:
     """Call `function` in a forked child, and return the repr of its result."""
     reading, writing = os.pipe()
     with warnings.catch_warnings():
-        # Python 3.12 warns about a fork in a process with threads, which is the case under test.
+        # Python warns about a fork in a process with threads, which is the case under test.
         warnings.simplefilter("ignore", DeprecationWarning)
         pid = os.fork()
     if pid == 0:

@@ -132,7 +132,6 @@ def test_a_control_address_that_is_taken(workdir: Path, start_node: StartNode) -
     assert text.startswith(f"coord: control: another process listens on {address}")
 
 
-@pytest.mark.skipif(sys.version_info < (3, 11), reason="platform: tomllib came with Python 3.11")
 def test_settings_from_a_config_file(workdir: Path, start_node: StartNode) -> None:
     path = workdir / "node.toml"
     path.write_text(f'name = "x"\ndata_dir = "{workdir}/data"\ngroup = "filed"\n[options]\npriority = 1\n')

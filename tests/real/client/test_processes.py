@@ -88,7 +88,7 @@ class History:
                 self.holding.remove(hold)
             try:
                 hold.release()
-            except (coord.NotHeld, coord.OutcomeUnknown):
+            except coord.NotHeld, coord.OutcomeUnknown:
                 self.lost += 1
 
 

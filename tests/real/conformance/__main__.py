@@ -31,7 +31,7 @@ class Matrix:
         rows = [["area", *names], *([area, *(_cell(self._cells[area][name]) for name in names)] for area in areas)]
         widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
         rows.insert(1, ["-" * width for width in widths])
-        return ["| " + " | ".join(map(str.ljust, row, widths)) + " |" for row in rows]
+        return ["| " + " | ".join(map(str.ljust, row, widths, strict=True)) + " |" for row in rows]
 
 
 def _cell(counts: Counter) -> str:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import inspect
 import itertools
-import sys
 from queue import SimpleQueue
 
 import pytest
@@ -196,10 +195,10 @@ def test_a_decorated_function_accepts_the_arguments_of_its_signature(here, name,
 
 
 def test_annotations_are_not_evaluated(here, name, decorators):
-    """Only a type checker may know their names. From Python 3.14 on, that needs no `from __future__` import."""
+    """Only a type checker may know their names. That needs no `from __future__` import."""
     source = "def work(*, hold: Unknown.Hold = None, leadership: Unknown = None): return (hold or leadership).held()"
     namespace = {}
-    exec(compile(source, "<application>", "exec", dont_inherit=sys.version_info >= (3, 14)), namespace)
+    exec(compile(source, "<application>", "exec", dont_inherit=True), namespace)
     with here.election(name).lead():
         assert [decorate(namespace["work"])() for decorate in decorators] == [True] * 3
 

@@ -625,7 +625,7 @@ def test_a_prefix_must_be_a_string(cfg):
 
 
 def test_a_key_of_a_str_subclass_is_its_plain_value(cfg):
-    class Setting(str, enum.Enum):
+    class Setting(str, enum.Enum):  # noqa: UP042 - unlike a StrEnum, it formats as its name
         POOL = "k/pool"
 
     with cfg.watch(Setting.POOL, timeout=MAX_WAIT) as watch:

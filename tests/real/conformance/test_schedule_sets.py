@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 import time
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta, timezone
 
 import pytest
 
@@ -42,7 +42,7 @@ def test_set_edit_trigger_and_remove(here, name):
     runs = []
     reports = here.schedule_set(name, tz="Asia/Kolkata")(lambda item, due: runs.append((item, due)))
     reports.pause()
-    before = datetime.now(timezone.utc)
+    before = datetime.now(UTC)
     reports.set("cron", "0 9 * * MON", tz="Europe/Berlin")
     reports.set("interval", timedelta(seconds=LONG_PERIOD))
     reports.set("single", FUTURE)
@@ -100,7 +100,7 @@ def test_a_forgotten_run_is_repeated_only_on_request(here, fork, name):
     fork(in_parent=here.stop)
     reports.pause()  # only triggers run the item, even at midnight
     reports.set("a", "0 0 * * *")
-    dues = [datetime(2020, 1, day, tzinfo=timezone.utc) for day in range(1, 5)]
+    dues = [datetime(2020, 1, day, tzinfo=UTC) for day in range(1, 5)]
     for due in dues:
         reports.trigger("a", due=due, timeout=MAX_WAIT)
     assert reports.trigger("a", due=dues[-2], timeout=MAX_WAIT).outcome == "done"

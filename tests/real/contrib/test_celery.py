@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 import signal
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -13,8 +13,6 @@ import pytest
 import coord
 from support.server import Server, run
 from support.waiting import until
-
-pytestmark = pytest.mark.newest
 
 pytest.importorskip("celery")
 
@@ -138,7 +136,7 @@ def sent_count(here: coord.Client) -> int:
 def test_a_task_accepts_the_period_of_a_backfill() -> None:
     from celery import Celery
 
-    app, due = Celery("jobs", set_as_current=False), datetime(2026, 1, 1, tzinfo=timezone.utc)
+    app, due = Celery("jobs", set_as_current=False), datetime(2026, 1, 1, tzinfo=UTC)
     with coord.Node(registry=None) as here:
 
         @app.task

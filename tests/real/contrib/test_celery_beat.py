@@ -7,7 +7,7 @@ import inspect
 import re
 import time
 from contextlib import closing
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from zoneinfo import ZoneInfo
 
@@ -23,8 +23,6 @@ from celery.beat import PersistentScheduler  # noqa: E402
 from celery.schedules import crontab, schedule  # noqa: E402
 
 from coord.contrib.celery import LeaderScheduler  # noqa: E402
-
-pytestmark = pytest.mark.newest
 
 BERLIN = ZoneInfo("Europe/Berlin")
 #: Six days before the clocks go back, and before they go forward.
@@ -67,7 +65,7 @@ class Beats:
 
     def tick(self, beat, start, hours):
         for half_hours in range(2 * hours):
-            self.now = start.astimezone(timezone.utc) + half_hours * HOUR / 2 + timedelta(seconds=half_hours)
+            self.now = start.astimezone(UTC) + half_hours * HOUR / 2 + timedelta(seconds=half_hours)
             while beat.tick() == 0:
                 pass
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 import itertools
 from contextlib import closing
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace
 from unittest import mock
 
@@ -22,9 +22,7 @@ from celery.utils.dispatch import Signal  # noqa: E402
 
 from coord.contrib import celery as plugin  # noqa: E402
 
-pytestmark = pytest.mark.newest
-
-START, HOUR, MINUTE = datetime(2026, 1, 5, tzinfo=timezone.utc), timedelta(hours=1), timedelta(minutes=1)
+START, HOUR, MINUTE = datetime(2026, 1, 5, tzinfo=UTC), timedelta(hours=1), timedelta(minutes=1)
 HOURLY = {"task": "task", "schedule": HOUR}
 KEY = "celery-beat/jobs/hourly"
 OPTIONS = dataclasses.replace(STEADY, default_timeout=MAX_WAIT)

@@ -22,7 +22,6 @@ from support.waiting import MAX_WAIT, until
 
 pytest.importorskip("gunicorn")
 pytestmark = [
-    pytest.mark.newest,
     pytest.mark.skipif(sys.platform != "linux", reason="only Linux has more than one loopback address"),
 ]
 

@@ -11,8 +11,6 @@ import pytest
 from support.server import environment
 from support.waiting import LONG_WAIT
 
-pytestmark = pytest.mark.newest
-
 
 def test_failures_in_a_project(directory):
     pytest.importorskip("django")

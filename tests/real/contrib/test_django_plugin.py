@@ -13,8 +13,6 @@ from support.postgres_fixtures import postgres, postgres_template  # noqa: F401
 from support.server import environment
 from support.waiting import LONG_WAIT
 
-pytestmark = pytest.mark.newest
-
 pytest.importorskip("django")
 
 SETTINGS = """

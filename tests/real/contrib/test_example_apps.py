@@ -14,8 +14,6 @@ from support.server import Server, run
 from support.server_options import UVICORN_OPTIONS
 from support.waiting import until
 
-pytestmark = pytest.mark.newest
-
 EXAMPLES = ROOT / "examples"
 
 

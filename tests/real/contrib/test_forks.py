@@ -18,8 +18,6 @@ from real.opening.forking import CASES, Found, expected, place
 from support.server import Server
 from support.waiting import until
 
-pytestmark = pytest.mark.newest
-
 #: Returns the results of `ROUNDS` workers.
 Ask = Callable[[], list[Found]]
 

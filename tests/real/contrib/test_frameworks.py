@@ -10,8 +10,6 @@ import pytest
 import coord
 from support.server import Server, run
 
-pytestmark = pytest.mark.newest
-
 
 @pytest.mark.slow
 def test_django(directory: Path) -> None:

@@ -10,8 +10,6 @@ from real.contrib.green_libraries import available
 from support.server import Server, run
 from support.waiting import until
 
-pytestmark = pytest.mark.newest
-
 
 def test_gevent(directory: Path) -> None:
     available("gevent")

@@ -14,8 +14,6 @@ from support.server_options import PRELOAD
 from support.slow import slow
 from support.waiting import until
 
-pytestmark = pytest.mark.newest
-
 pytest.importorskip("gunicorn")
 
 

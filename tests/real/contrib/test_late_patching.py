@@ -12,8 +12,6 @@ from coord._platform.forks import SETTLE_SECONDS
 from support.server import Server, run
 from support.waiting import until
 
-pytestmark = pytest.mark.newest
-
 _WITHOUT_HELPER = """
 import sys
 import coord, coord._consensus.storage.disk

@@ -14,7 +14,6 @@ from unittest.mock import MagicMock, Mock
 from urllib.parse import urlparse
 
 import billiard.pool
-import pytest
 from prometheus_client import CollectorRegistry, Counter
 
 from coord._process import frameworks
@@ -23,8 +22,6 @@ from coord.transports import link
 from support.checkout import search_path
 from support.internals import relies_on
 from support.waiting import MAX_WAIT
-
-pytestmark = pytest.mark.newest
 
 PROGRAMS = Path(__file__).with_name("programs")
 
@@ -64,7 +61,6 @@ def test_django_and_asgiref_without_their_private_names(tmp_path):
     assert done.stderr.count("this version of asgiref") == done.stderr.count("connects without a pool") == 1
 
 
-@pytest.mark.skipif(sys.version_info < (3, 11), reason="platform: tooz needs Python 3.11")
 def test_tooz():
     # In a subprocess, because tooz imports eventlet, which then warns at every fork.
     command = [sys.executable, "-c", "from real.contrib.test_library_internals import check_tooz; check_tooz()"]

@@ -13,8 +13,6 @@ import coord
 from support.server import Server
 from support.waiting import until
 
-pytestmark = pytest.mark.newest
-
 
 def set_flag_once_joined(server: Server) -> list[str]:
     """Wait until the parent and its worker are in the party, and set the flag. Return the names in the party."""

@@ -21,8 +21,6 @@ from support.node_group import STEADY
 from support.pages import blocks, read, shell_variables
 from support.waiting import MAX_WAIT, until
 
-pytestmark = pytest.mark.newest
-
 #: The page's program, which runs until the test closes its input.
 DAEMON = "\n".join([*blocks(read("health-checks")), "import sys; sys.stdin.read()"])
 

@@ -14,8 +14,6 @@ from coord.contrib import systemd
 from support.node_group import QUICK, STEADY
 from support.waiting import MAX_WAIT, until
 
-pytestmark = pytest.mark.newest
-
 
 def listen(path):
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)

@@ -18,7 +18,6 @@ from support.slow import slow
 from support.waiting import MAX_WAIT
 
 pytestmark = [
-    pytest.mark.newest,
     pytest.mark.skipif(sys.platform != "linux", reason="platform: systemd runs only on Linux"),
 ]
 

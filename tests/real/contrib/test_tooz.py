@@ -6,15 +6,10 @@ import os
 import subprocess
 import sys
 
-import pytest
-
 from support.checkout import search_path
 from support.waiting import LONG_WAIT
 
-pytestmark = [
-    pytest.mark.newest,
-    pytest.mark.skipif(sys.version_info < (3, 11), reason="platform: tooz needs Python 3.11"),
-]
+pytestmark = []
 
 
 def test_driver_scenarios() -> None:

@@ -10,8 +10,6 @@ import coord
 from support.server import Server
 from support.server_options import UVICORN
 
-pytestmark = pytest.mark.newest
-
 pytest.importorskip("uvicorn")
 
 

@@ -21,8 +21,6 @@ from support.server_options import STOP_HOOK, UWSGI, checked, printed
 from support.slow import slow
 from support.waiting import MAX_WAIT, until
 
-pytestmark = pytest.mark.newest
-
 pytest.importorskip("pyuwsgi")
 
 

@@ -21,8 +21,6 @@ from real.contrib.serving.lifespans import SERVER
 from real.dashboard.viewer import Viewer, patient_actions  # noqa: F401
 from support.node_group import STEADY
 
-pytestmark = pytest.mark.newest
-
 
 @pytest.fixture
 def node():

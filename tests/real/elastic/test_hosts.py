@@ -282,14 +282,13 @@ class TestLeaving:
         assert hosts.incarnation("c") == before
         wait_voters(a, "ab")
 
-    @pytest.mark.parametrize("refused", ["nothing", "threads", "fork"])
+    @pytest.mark.parametrize("mode", ["thread", "process"])
     @pytest.mark.usefixtures("no_linger")
     def test_the_last_process_starts_the_member_in_order_to_leave(
-        self, hosts: Hosts, a: coord.Client, monkeypatch: pytest.MonkeyPatch, refused: str
+        self, hosts: Hosts, a: coord.Client, monkeypatch: pytest.MonkeyPatch, mode: str
     ) -> None:
-        """The exit handlers of Python 3.12.1 can neither start a thread nor fork, which gevent needs for a helper."""
         (runner,) = hosts.ready("c")
-        (last,) = hosts.ready("c", mode="process" if refused == "fork" else "thread")
+        (last,) = hosts.ready("c", mode=mode)
         wait_voters(a, "abc")
         attempt = elastic_host.ElasticHost._attempt
 
@@ -299,12 +298,7 @@ class TestLeaving:
         monkeypatch.setattr(elastic_host.ElasticHost, "_attempt", only_while_stopping)
         runner.stop()
         assert presence.has_member(str(hosts.directory / "c"))
-        with monkeypatch.context() as patch:
-            if refused == "threads":
-                patch.setattr(threading.Thread, "start", refuse)
-            elif refused == "fork":
-                patch.setattr(subprocess, "Popen", refuse)
-            last.stop(60)
+        last.stop(60)
         assert presence.was_removed(str(hosts.directory / "c"))
         wait_voters(a, "ab")
 

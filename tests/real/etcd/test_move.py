@@ -9,7 +9,7 @@ import tempfile
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from unittest import mock
 
 import pytest
@@ -300,7 +300,7 @@ def test_a_schedule_continues_in_etcd_without_repeating_the_run_that_overlapped_
 
 
 def test_a_backfill_that_ends_during_the_move_is_recorded(old):
-    started, closed, due = threading.Event(), threading.Event(), datetime(2020, 1, 1, tzinfo=timezone.utc)
+    started, closed, due = threading.Event(), threading.Event(), datetime(2020, 1, 1, tzinfo=UTC)
     job = old.node.schedule("report", "@yearly")(lambda: started.set() or closed.wait(MAX_WAIT))
     with ThreadPoolExecutor() as pool:
         backfill = pool.submit(job, due=due)

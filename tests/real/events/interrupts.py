@@ -87,5 +87,5 @@ def _cancelling(coroutine, is_due):
     except StopIteration as end:
         return end.value
     finally:
-        while sys.version_info >= (3, 11) and task.uncancel():  # the task goes on to make this thread's next calls
+        while task.uncancel():  # the task goes on to make this thread's next calls
             pass

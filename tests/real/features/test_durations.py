@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import re
-from datetime import timedelta, timezone
+from datetime import UTC, timedelta, timezone
 from functools import partial
 from typing import get_type_hints
 from zoneinfo import ZoneInfo
@@ -206,7 +206,7 @@ def test_a_timedelta_is_accepted_unless_it_is_negative(label, tmp_path):
                 await call(here, label, NEGATIVE)
             try:
                 await call(here, label, timedelta(seconds=0.01 if split(label)[0] in SHORT else 60))
-            except (coord.Conflict, coord.MembershipError):
+            except coord.Conflict, coord.MembershipError:
                 pass  # the group has rejected the other arguments
             except coord.CoordError:
                 if not re.search(r"transfer_leadership|Transactions\.resolve|end_session", label):
@@ -297,7 +297,7 @@ def test_attributes_and_stored_data_are_seconds_and_names():
         for plain, rich in (
             ({"when": 3600, "jitter": 5, "grace": 9}, {"when": timedelta(hours=1), "jitter": timedelta(seconds=5)}),
             ({"when": "0 0 * * *", "tz": "Europe/Berlin"}, {"tz": ZoneInfo("Europe/Berlin")}),
-            ({"when": "0 0 * * *"}, {"tz": timezone.utc}),
+            ({"when": "0 0 * * *"}, {"tz": UTC}),
             ({"when": "0 0 * * *"}, {"tz": ZoneInfo("UTC")}),
         ):
             declared = []

@@ -445,7 +445,6 @@ def test_an_autocommit_connection_is_refused(tmp_path: Path) -> None:
         assert guard.newest("r") == 7
 
 
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="platform: sqlite3.connect(autocommit=) came with Python 3.12")
 @pytest.mark.parametrize("autocommit", [True, False])
 def test_the_autocommit_attribute_is_understood(tmp_path: Path, autocommit: bool) -> None:
     with closing(sqlite3.connect(tmp_path / "f.db", autocommit=autocommit)) as connection:

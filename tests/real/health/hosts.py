@@ -24,7 +24,7 @@ def get(port, path):
     except urllib.error.HTTPError as error:
         with error:
             return error.code, error.read().decode()
-    except (OSError, HTTPException):
+    except OSError, HTTPException:
         return 0, ""
 
 

@@ -1,7 +1,7 @@
 """The arguments of `schedule`, the functions that it accepts, and manual calls of a scheduled job."""
 
 import math
-from datetime import date, datetime, timedelta, timezone
+from datetime import UTC, date, datetime, timedelta, timezone
 from functools import partial
 from zoneinfo import ZoneInfo
 
@@ -13,7 +13,7 @@ from coord._features.calls.caller import caller_of
 from coord._features.jobs.definition import DECLARED
 from coord.testing import Group
 
-NOW = datetime(2026, 6, 10, 14, tzinfo=timezone.utc)
+NOW = datetime(2026, 6, 10, 14, tzinfo=UTC)
 TODAY = NOW.replace(hour=2)
 
 
@@ -119,7 +119,7 @@ def test_a_call_runs_the_newest_or_the_given_due_time_once(here):
         (TODAY.replace(tzinfo=None), ValueError, "no time zone"),
         (TODAY + timedelta(days=1), ValueError, "in the future"),
         (TODAY + timedelta(microseconds=1), ValueError, "The previous due time is 2026-06-10 02:00:00"),
-        (datetime.min.replace(tzinfo=timezone.utc), ValueError, "not a due time"),
+        (datetime.min.replace(tzinfo=UTC), ValueError, "not a due time"),
         (date(2026, 6, 10), TypeError, "not a datetime"),
         (TODAY.isoformat(), TypeError, "not a datetime"),
     ],

@@ -16,12 +16,10 @@ import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from coord._platform.clock import clock
 from real.k8s.images import PAUSE_IMAGE
-
-T = TypeVar("T")
 
 #: The address of the API server and of the name server.
 _CONTROL_PLANE = "10.77.0.1"
@@ -59,7 +57,7 @@ cni = {{bin_dir = "{plugins}", conf_dir = "{directory}/cni"}}
 """
 
 
-def wait(condition: Callable[[], T], what: str) -> T:
+def wait[T](condition: Callable[[], T], what: str) -> T:
     """Return the first true result of `condition`."""
     deadline = clock() + _DEADLINE
     while not (result := condition()):

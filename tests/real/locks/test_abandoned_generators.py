@@ -2,7 +2,6 @@
 
 import asyncio
 import gc
-import sys
 import threading
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
@@ -136,7 +135,7 @@ def test_a_block_whose_task_did_not_end_normally_gets_a_short_wait_and_keeps_its
 def test_a_block_whose_task_only_fetched_an_item_gets_the_grace_period(here, other, caplog):
     async def main():
         stream = rows(here.lock("lock"))
-        await asyncio.create_task(fetch(stream))  # as `wait_for` does before Python 3.12
+        await asyncio.create_task(fetch(stream))
         stopping = asyncio.create_task(stop(here))
         await wait_for_signal(here)
         await asyncio.sleep(10 * ALLOWANCE)
@@ -300,7 +299,6 @@ async def in_exit_stack(here):
         yield await stack.enter_async_context(here.lock("lock"))
 
 
-@pytest.mark.skipif(sys.version_info < (3, 11), reason="platform: exceptions have no notes before Python 3.11")
 @pytest.mark.parametrize("block", [in_exit_stack, lambda here: here.election("leader").lead()], ids=["wrapped", "lead"])
 def test_a_block_that_seems_to_enclose_the_stop_explains_its_cancellation(here, block):
     async def main():

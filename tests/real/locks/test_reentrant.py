@@ -184,7 +184,6 @@ with coord.open(data_dir=sys.argv[1]) as here, (lock := here.lock("a", reentrant
 """
 
 
-@pytest.mark.newest
 @pytest.mark.parametrize("mode", ["patched", "unpatched"])
 def test_each_greenlet_is_an_owner(directory, mode):
     available("gevent")

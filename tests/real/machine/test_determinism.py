@@ -1,26 +1,22 @@
-"""The state machine is deterministic across processes, hash seeds and Python versions.
+"""The state machine is deterministic across processes and hash seeds.
 
 The same commands, including hostile ones, give the same hash, replies, changes and snapshot bytes, with or without a
-snapshot in between.
+snapshot in between. tests/real/released/test_stored_logs.py compares results that other Python versions computed.
 """
 
 from __future__ import annotations
 
 import json
 import os
-import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
-import msgpack
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-import coord
 from pure.machine import replay
 from pure.machine.comparison import digest_of_runs
 from pure.machine.history_strategies import histories
@@ -28,39 +24,21 @@ from pure.machine.replay import Entries, account, encode
 from support.checkout import search_path
 from support.waiting import MAX_WAIT
 
-VERSIONS = ("3.10", *(pytest.param(version, marks=pytest.mark.slow) for version in ("3.11", "3.12")), "3.13", "3.14")
-SCRIPT = Path(replay.__file__)
-#: The minimum version in setup.cfg.
-OLDEST_MSGPACK = (1, 1, 0)
-
 
 class ReplayProcess:
-    """A subprocess that runs `replay`. The test is skipped if the interpreter has no suitable msgpack."""
+    """A subprocess that runs `replay`."""
 
-    def __init__(self, python: str, hash_seed: str) -> None:
+    def __init__(self, hash_seed: str) -> None:
         self.process = subprocess.Popen(
-            [python, str(SCRIPT), str(Path(coord.__file__).parent), str(Path(msgpack.__file__).parents[1])],
+            [sys.executable, "-P", replay.__file__],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             text=True,
-            env={**os.environ, "PYTHONHASHSEED": hash_seed, "PYTHONDONTWRITEBYTECODE": "1"},
+            env={**os.environ, "PYTHONHASHSEED": hash_seed, "PYTHONPATH": search_path()},
         )
         assert self.process.stdin is not None and self.process.stdout is not None
         self._ask, self._answers = self.process.stdin, self.process.stdout
-
-    def hello(self) -> tuple[str, tuple[int, ...]]:
-        """Return the process's Python and msgpack versions. Skips the test if it has no suitable msgpack."""
-        line = self._answers.readline()
-        if not line:
-            _, problem = self.process.communicate()
-            if "No module named 'msgpack'" in problem:
-                pytest.skip("it has no msgpack")
-            pytest.fail(f"the replay process did not start: {problem}")
-        version, packer, _ = json.loads(line)
-        if tuple(packer) < OLDEST_MSGPACK:
-            pytest.skip(f"its msgpack is {packer}")
-        return ".".join(map(str, version)), tuple(packer)
 
     def account(self, entries: Entries, cut_after: int) -> dict[str, Any]:
         self._ask.write(encode(entries, cut_after) + "\n")
@@ -78,54 +56,14 @@ class ReplayProcess:
             self.process.kill()
 
 
-def find_python(version: str) -> str | None:
-    """Find a working interpreter of this version, on the path or among pyenv's versions."""
-    candidates = [shutil.which(f"python{version}")]
-    pyenv = shutil.which("pyenv")
-    roots = [os.environ.get("PYENV_ROOT"), str(Path(pyenv).resolve().parents[1]) if pyenv else None]
-    for root in filter(None, roots):
-        candidates += sorted(map(str, Path(root).glob(f"versions/{version}.*/bin/python")))
-    for candidate in filter(None, candidates):
-        try:
-            found = subprocess.run(
-                [candidate, "-c", "import sys; print('%d.%d' % sys.version_info[:2])"],
-                capture_output=True,
-                text=True,
-                timeout=MAX_WAIT,
-                check=False,
-            )
-        except OSError:
-            continue
-        if found.stdout.strip() == version:
-            return candidate
-    return None
-
-
 @pytest.fixture(
     scope="module",
     params=[pytest.param("0", marks=pytest.mark.slow), "4294967295"],
     ids=lambda seed: f"hash seed {seed}",
 )
 def other_seed(request: pytest.FixtureRequest) -> Iterator[ReplayProcess]:
-    other = ReplayProcess(sys.executable, request.param)
+    other = ReplayProcess(request.param)
     try:
-        other.hello()
-        yield other
-    finally:
-        other.close()
-
-
-@pytest.fixture(scope="module", params=VERSIONS)
-def other_python(request: pytest.FixtureRequest) -> Iterator[ReplayProcess]:
-    if request.param == "{}.{}".format(*sys.version_info[:2]):
-        pytest.skip("platform: this Python version runs the tests")
-    python = find_python(request.param)
-    if python is None:
-        pytest.skip("this Python version is not installed")
-    other = ReplayProcess(python, "random")
-    try:
-        version, _ = other.hello()
-        assert version.startswith(request.param + "."), f"{python} is {version}"
         yield other
     finally:
         other.close()
@@ -145,15 +83,6 @@ def test_pitfall_52_any_history_is_the_same_under_another_hash_seed(
 ) -> None:
     cut_after = data.draw(st.integers(0, len(entries) - 1), label="snapshot after")
     same(account(entries, cut_after), other_seed.account(entries, cut_after))
-
-
-@settings.get_profile("slow properties")
-@given(entries=histories(), data=st.data())
-def test_pitfall_52_any_history_is_the_same_in_another_python(
-    other_python: ReplayProcess, entries: Entries, data: st.DataObject
-) -> None:
-    cut_after = data.draw(st.integers(0, len(entries) - 1), label="snapshot after")
-    same(account(entries, cut_after), other_python.account(entries, cut_after))
 
 
 @pytest.mark.parametrize("hash_seed", [pytest.param("0", marks=pytest.mark.slow), "1"])

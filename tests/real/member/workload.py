@@ -103,7 +103,7 @@ class Workload:
                 revision = member.call("put", key=key, value=value, timeout=CALL_SECONDS)
             except coord.Unavailable:
                 self.history.refuse(key, value)
-            except (coord.OutcomeUnknown, MemberGone):
+            except coord.OutcomeUnknown, MemberGone:
                 self.history.doubt()
             else:
                 self.history.acknowledge(key, value, revision)
@@ -121,7 +121,7 @@ class Workload:
             floor = self.history.floor(key)
             try:
                 found = member.call("entry", key=key, linearizable=True, timeout=CALL_SECONDS)
-            except (coord.Unavailable, MemberGone):
+            except coord.Unavailable, MemberGone:
                 continue
             value, revision = found or (None, 0)
             self.history.see(f"reader {reader}", key, revision, value, floor)

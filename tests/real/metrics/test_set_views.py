@@ -2,7 +2,7 @@
 
 import json
 import threading
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from tempfile import TemporaryDirectory
 
 import pytest
@@ -21,7 +21,7 @@ from support.ports import free_addresses
 from support.schedule_sets import FUTURE
 from support.waiting import MAX_WAIT, until
 
-PAST = datetime(2020, 1, 1, tzinfo=timezone.utc)
+PAST = datetime(2020, 1, 1, tzinfo=UTC)
 BAD = HOSTILE + "/\u202e"
 
 

@@ -12,8 +12,6 @@ import pytest
 from real.opening.fork_scenarios import SCENARIOS
 from support.checkout import search_path
 
-pytestmark = pytest.mark.newest
-
 
 @pytest.fixture(scope="module")
 def run(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[str], None]]:

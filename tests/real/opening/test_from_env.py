@@ -199,7 +199,6 @@ def test_the_command_gets_the_defaults_of_the_application(use):
         assert output("get", "k", **command_variables(here)) == "remote\n"
 
 
-@pytest.mark.skipif(sys.version_info < (3, 11), reason="platform: tomllib came with Python 3.11")
 def test_the_command_finds_the_member_in_the_file(use, directory):
     (directory / "coord.toml").write_text('data_dir = "from-file"')
     use({"COORD_CONFIG": "coord.toml"})

@@ -5,7 +5,6 @@ from __future__ import annotations
 import inspect
 import os
 import re
-import sys
 import threading
 import traceback
 from pathlib import Path
@@ -180,7 +179,6 @@ def test_keys_from_variables(from_env, tmp_path):
         command_variables(from_env(endpoints=MEMBER, keys=coord.Keys(SECRET, members={"node": public})))
 
 
-@pytest.mark.skipif(sys.version_info < (3, 11), reason="platform: tomllib came with Python 3.11")
 def test_the_file_overrides_the_defaults_and_the_variables_override_the_file(from_env, tmp_path):
     (file := tmp_path / "coord.toml").write_text(f'data_dir = "file"\ngroup = "file"\nbind = "{MEMBER}"')
     found = chosen(from_env(data_dir="d", CONFIG=file, GROUP="variable"))

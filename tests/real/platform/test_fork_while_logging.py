@@ -3,10 +3,6 @@
 import subprocess
 import sys
 
-import pytest
-
-pytestmark = pytest.mark.newest
-
 PROGRAM = """
 import logging, os, threading
 from coord._platform import forks

@@ -8,8 +8,6 @@ import pytest
 
 from coord._platform import forks
 
-pytestmark = pytest.mark.newest
-
 
 def test_a_fork_releases_only_the_locks_that_it_acquired(monkeypatch: pytest.MonkeyPatch) -> None:
     """A lock that another thread's fork has acquired stays locked until that fork is done."""

@@ -13,8 +13,6 @@ from support.ports import free_port
 from support.slow import slow_after
 from support.waiting import until
 
-pytestmark = pytest.mark.newest
-
 PROGRAMS = Path(__file__).with_name("programs")
 #: An empty search path makes zoneinfo import the package tzdata, as on an image without a time zone database.
 WITHOUT_SYSTEM_ZONES = {"PYTHONTZPATH": ""}

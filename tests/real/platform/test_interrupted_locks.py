@@ -16,7 +16,6 @@ from coord._backends import extras
 from coord._features.calls.caller import caller_of
 from coord._logs import logs
 from coord._platform import forks
-from coord._platform.mutexes import new_lock, new_rlock
 from coord._platform.statements import InterruptSafeCondition
 from coord._platform.threads import Dispatcher, LoopFuture, ReentrantEvent
 from coord.metrics import collector, local
@@ -24,8 +23,6 @@ from coord.metrics.periodic_writer import PeriodicWriter
 from support.interruptions import Interrupt, interrupt_everywhere
 from support.server import run
 from support.waiting import MAX_WAIT, until
-
-pytestmark = pytest.mark.newest
 
 PROGRAMS = Path(__file__).with_name("programs")
 WITH_STDLIB = ("coord.", "threading", "contextlib", __name__)
@@ -187,7 +184,7 @@ def test_an_interrupted_close_of_a_metrics_writer_can_be_repeated(monkeypatch):
 def test_start_lock(tmp_path):
     here = coord.from_env(data_dir=tmp_path, registry=None)
     lifecycle = caller_of(here).lifecycle
-    lock = lifecycle._locks["start"] = new_rlock()
+    lock = lifecycle._locks["start"] = threading.RLock()
     here.stop()
     for error in interrupt_everywhere(lifecycle.reopen, WITH_STDLIB):
         assert is_free(lock), error
@@ -238,7 +235,7 @@ def test_conditions_that_the_loop_needs(kind):
         assert is_free(condition), error
 
 
-@pytest.mark.parametrize("create", [new_lock, new_rlock, InterruptSafeCondition])
+@pytest.mark.parametrize("create", [threading.Lock, threading.RLock, InterruptSafeCondition])
 def test_a_with_statement(create):
     mutex = create()
 

@@ -13,8 +13,6 @@ from coord._logs import logs
 from coord._logs.logs import REPEATS_MAX, WAITING_MAX, Log
 from support.waiting import MAX_WAIT, until
 
-pytestmark = pytest.mark.newest
-
 
 class Slow(logging.Handler):
     """Blocks until `gate` is set."""

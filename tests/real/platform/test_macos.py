@@ -7,12 +7,10 @@ import os
 import shutil
 import subprocess
 import sys
-import tempfile
 from pathlib import Path
 
 import pytest
 
-import coord
 from coord._consensus.storage.files import OsFiles
 from support.checkout import search_path
 
@@ -27,13 +25,6 @@ def run(script: str, *arguments: str, before: tuple[str, ...] = ()) -> str:
     )
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
-
-
-def test_a_command_runs_without_waitid() -> None:
-    """Python has `os.waitid` on macOS only since 3.13. `coord run-if-leader` runs commands in the same way."""
-    script = "import os, sys; del os.waitid; from coord.cli.main import main; sys.exit(main(sys.argv[1:]))"
-    with tempfile.TemporaryDirectory(prefix="coord") as directory, coord.Node(data_dir=f"{directory}/d", registry=None):
-        assert run(script, "lock", "run", "job", "-d", f"{directory}/d", "--", "echo", "works") == "works\n"
 
 
 def test_the_clock_includes_sleep() -> None:

@@ -25,8 +25,6 @@ from coord._platform import interrupts, scopes, statements
 from coord.aio.schedule import _catch_exit
 from support.waiting import MAX_WAIT, until
 
-pytestmark = pytest.mark.newest
-
 
 @pytest.fixture
 def here():

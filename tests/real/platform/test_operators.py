@@ -103,9 +103,8 @@ def test_files_that_windows_has_saved(directory: Path) -> None:
     key.write_text("# ours\r\n" + "17" * 32 + "\r\n", encoding="utf-8-sig")
     key.chmod(0o600)
     assert coord.Keys.load(str(key)).public == coord.Keys("17" * 32).public
-    if sys.version_info >= (3, 11):
-        config.write_text(f'data_dir = "{directory}/d"\r\nname = "a"\r\n', encoding="utf-8-sig")
-        assert "a" in output("doctor", "--seconds", "0", "--config", str(config))
+    config.write_text(f'data_dir = "{directory}/d"\r\nname = "a"\r\n', encoding="utf-8-sig")
+    assert "a" in output("doctor", "--seconds", "0", "--config", str(config))
 
 
 def test_quotes_that_docker_left_around_a_value(directory: Path) -> None:

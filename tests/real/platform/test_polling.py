@@ -9,7 +9,7 @@ from unittest import mock
 import pytest
 
 from coord._platform.polling import READABLE, SELECT_MAX, WRITABLE, SelectPoll
-from coord._platform.sockets import listen_on_port, socket_pair
+from coord._platform.sockets import listen_on_port
 from coord.errors import ConfigurationError
 from coord.metrics.siblings import SiblingSource
 from coord.transports import poller
@@ -52,17 +52,6 @@ def test_a_socket_pair_wakes_the_poller(monkeypatch):
         sleeper.wake()
         thread.join(MAX_WAIT)
         assert not thread.is_alive()
-
-
-def test_a_loopback_pair_is_rejected_if_another_process_connected_first(monkeypatch):
-    with listen_on_port(socket.AF_INET, ("127.0.0.1", 0)) as listener:
-        target = listener.getsockname()
-        with socket.create_connection(target) as first, listener.accept()[0] as accepted:
-            monkeypatch.setattr(socket, "socketpair", lambda: (accepted, first))
-            assert socket_pair() == (accepted, first)
-            monkeypatch.setattr(socket, "socketpair", lambda: (accepted, socket.create_connection(target)))
-            with pytest.raises(ConnectionError, match="Another process"):
-                socket_pair()
 
 
 def test_a_port_has_only_one_listener():

@@ -12,8 +12,6 @@ from support.server import Server, run
 from support.slow import slow_after
 from support.waiting import LONG_WAIT, MAX_WAIT, until
 
-pytestmark = pytest.mark.newest
-
 PROGRAMS = Path(__file__).with_name("programs")
 
 

@@ -169,7 +169,7 @@ class Worker:
         number = self._locks.begin(f"release {next(self._numbers)}", "release", key=name, token=token)
         try:
             hold.release()
-        except (coord.NotHeld, coord.OutcomeUnknown):
+        except coord.NotHeld, coord.OutcomeUnknown:
             self._locks.end(number, UNKNOWN)
             return False
         self._locks.end(number, OK)
@@ -212,7 +212,7 @@ class Worker:
         while not self._ending.wait(random.uniform(0, 2)):
             try:
                 step()
-            except (coord.Unavailable, coord.OutcomeUnknown):
+            except coord.Unavailable, coord.OutcomeUnknown:
                 continue
             except Exception as error:
                 self._failures.append(repr(error))

@@ -23,8 +23,6 @@ from support.checkout import search_path
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
 
-pytestmark = pytest.mark.newest
-
 
 @pytest.fixture
 def address() -> Iterator[str]:

@@ -9,8 +9,6 @@ import pytest
 
 from support.waiting import LONG_WAIT
 
-pytestmark = pytest.mark.newest
-
 BEGIN = """
 import asyncio, atexit, multiprocessing, os, sys, tempfile, threading, time
 import coord
@@ -64,10 +62,6 @@ def main():
 """
 IN_CHILD = "child = multiprocessing.get_context('fork').Process(target=main); child.start(); child.join()"
 slow = pytest.mark.slow
-#: Python 3.12.0 to 3.12.2 start no thread once the main thread has ended.
-needs_threads_at_exit = pytest.mark.skipif(
-    (3, 12) <= sys.version_info < (3, 12, 3), reason="platform: this Python starts no threads during its exit"
-)
 
 
 def output(tmp_path, program, *, is_interrupted=False):
@@ -78,7 +72,6 @@ def output(tmp_path, program, *, is_interrupted=False):
     return done.stdout.strip()
 
 
-@needs_threads_at_exit
 @pytest.mark.parametrize(
     "start",
     [
@@ -94,7 +87,6 @@ def test_a_run_can_use_executors_during_the_exit(tmp_path, start):
     assert output(tmp_path, POOLS + start) == "1 2 3"
 
 
-@needs_threads_at_exit
 def test_hooks_and_shard_functions_can_use_executors_during_the_exit(tmp_path):
     program = """
 from concurrent.futures import ThreadPoolExecutor
@@ -112,7 +104,6 @@ running.wait()
     assert output(tmp_path, program) == "done done"
 
 
-@needs_threads_at_exit
 @pytest.mark.parametrize(
     "start",
     [
@@ -349,7 +340,6 @@ loop._join = interrupted_join
 
 
 @slow
-@needs_threads_at_exit
 def test_an_async_run_can_use_executors_during_the_exit(tmp_path):
     program = """
 import coord.aio
@@ -382,7 +372,6 @@ child.start(); child.join()
     assert output(tmp_path, program) == "stopped"
 
 
-@needs_threads_at_exit
 def test_a_run_can_import_process_pools_during_the_exit_if_multiprocessing_is_in_use(tmp_path):
     program = """
 import concurrent.futures, multiprocessing.connection
@@ -437,7 +426,6 @@ print(idle.submit(abs, -1).result())
     assert output(tmp_path, program) == "1"
 
 
-@needs_threads_at_exit
 @pytest.mark.parametrize(
     ("work", "is_warned"),
     [

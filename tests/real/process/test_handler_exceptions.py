@@ -21,8 +21,6 @@ from support.time_limits import SoftTimeLimit, assert_reaches_caller, expire, ru
 from support.waiting import MAX_WAIT, until
 from support.work import without_collections
 
-pytestmark = pytest.mark.newest
-
 
 @pytest.fixture(scope="module")
 def here(tmp_path_factory):

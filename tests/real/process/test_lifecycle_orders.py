@@ -15,8 +15,6 @@ from coord._features.coordinator import set_backend
 from coord._process import startups
 from support.waiting import MAX_WAIT, until
 
-pytestmark = pytest.mark.newest
-
 #: For each state and event: the error, if any, and the next state. "-" keeps the state. An "abort" is a start during
 #: which a signal handler calls `stop`, and "reopen" is the first step of a plugin.
 RESTARTABLE = """

@@ -14,8 +14,6 @@ import pytest
 import coord
 from support.fork_server import run_forked
 
-pytestmark = pytest.mark.newest
-
 #: The raised shutdown timeout allows for a slow machine.
 BEGIN = """
 import os, signal, sys, threading, time

@@ -14,8 +14,6 @@ import pytest
 from support.fork_server import run_forked
 from support.waiting import LONG_WAIT
 
-pytestmark = pytest.mark.newest
-
 EXHAUSTIVE = os.environ.get("COORD_PLACES") == "all"
 #: The interrupted call, and the call that the signal handler makes.
 PAIRS = [

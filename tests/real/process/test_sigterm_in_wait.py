@@ -8,8 +8,6 @@ import pytest
 
 from support.fork_server import run_forked
 
-pytestmark = pytest.mark.newest
-
 BEGIN = """
 import asyncio, multiprocessing, os, signal, sys, threading, time
 import coord, coord.aio

@@ -2,7 +2,7 @@
 
 import asyncio
 from contextlib import AsyncExitStack, suppress
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 from real.promises.journal import OLD
 from real.promises.sync_forms import KEY, ONCE, RETRY_SECONDS, SCHEDULE, locks_of
@@ -59,7 +59,7 @@ async def schedule(worker, kind):
 async def schedule_set(worker, kind):
     items = worker.aio.schedule_set(kind.name, retry=RETRY_SECONDS)(_hook(worker, kind))
     if worker.host == OLD:
-        await items.set(KEY, datetime.now(timezone.utc))
+        await items.set(KEY, datetime.now(UTC))
 
     async def is_deleted():
         return not await items.items()

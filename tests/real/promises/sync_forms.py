@@ -6,7 +6,7 @@ The worker calls each function on a thread, again and again, until it returns Tr
 import threading
 import time
 from contextlib import ExitStack
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 from real.promises.journal import NEW, OLD
 from real.promises.work import POLL_SECONDS
@@ -79,7 +79,7 @@ def schedule_without_hold(worker, kind):
 def schedule_set(worker, kind):
     items = worker.here.schedule_set(kind.name, retry=RETRY_SECONDS)(lambda item, hold: worker.work(kind, hold))
     if worker.host == OLD:
-        items.set(KEY, datetime.now(timezone.utc))
+        items.set(KEY, datetime.now(UTC))
     # An item with a single run is deleted when that run has succeeded.
     return worker.await_done(kind, lambda: not items.items())
 

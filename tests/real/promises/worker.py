@@ -113,7 +113,7 @@ class Worker:
             yield
         except coord.CoordError as error:
             logging.info("Trying again after %r", error)
-        except (Exception, asyncio.CancelledError):  # coord must turn its own cancellations into LockLost
+        except Exception, asyncio.CancelledError:  # coord must turn its own cancellations into LockLost
             self.journal.write("error", detail=traceback.format_exc())
 
     def _record_done(self, kind, is_done):

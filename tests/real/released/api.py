@@ -2,7 +2,7 @@
 
 The record has the Python API, the command line, the variables, metrics, entry points, extras, fixtures and HTTP routes.
 Add any new module, variable, page or action to the lists in tests/real/released/api.py first. The checkout must be
-installed with the extra "test", on Python 3.11 or later.
+installed with the extra "test".
 """
 
 import argparse
@@ -119,7 +119,7 @@ def parameters(function):
     """Return the name and kind of each public parameter, and whether it has a default."""
     try:
         found = inspect.signature(function).parameters
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None
     return [
         [name, parameter.kind.name, parameter.default is not parameter.empty]
@@ -231,7 +231,7 @@ def routes(app, prefix=""):
     found = [f"GET {path}" for path in PAGES if request(path)[0] in (200, 503)]
     try:
         token = json.loads(request("/session.json")[1])["token"]
-    except (ValueError, KeyError):  # the application is read-only
+    except ValueError, KeyError:  # the application is read-only
         return found
     for action in ACTIONS:
         if accepts("/action", {"name": "job", **action}):

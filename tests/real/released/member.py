@@ -9,13 +9,13 @@ import sqlite3
 import sys
 import time
 import traceback
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 import prometheus_client
 
 import coord
 
-CHRISTMAS = datetime(2026, 12, 25, 1, tzinfo=timezone.utc)
+CHRISTMAS = datetime(2026, 12, 25, 1, tzinfo=UTC)
 LATER = CHRISTMAS.replace(year=2036, microsecond=250000)
 #: An interval that is due in May 2017, November 2026 and April 2036.
 ERA = 299_000_000

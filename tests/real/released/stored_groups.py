@@ -4,9 +4,8 @@ import json
 import lzma
 import shutil
 import subprocess
-import tarfile
 from contextlib import closing
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from functools import cached_property
 from pathlib import Path
 
@@ -39,14 +38,12 @@ def restore(harness, name, started=None):
 
 
 def unpack_archive(name, directory):
-    # Without a filter, some Python versions warn. Debian's 3.11.2 has no filters.
-    options = {"filter": "data"} if hasattr(tarfile, "data_filter") else {}
-    shutil.unpack_archive(STORED / f"{name}.tar.xz", directory, **options)
+    shutil.unpack_archive(STORED / f"{name}.tar.xz", directory)
 
 
 def needs_clock(start, end):
     """Return a mark that skips a test outside the period, in UTC, in which its stored due times and TTLs are valid."""
-    now = datetime.now(timezone.utc).isoformat(" ")
+    now = datetime.now(UTC).isoformat(" ")
     reason = f"platform: the stored data needs a clock between {start} and {end} (UTC)"
     return pytest.mark.skipif(not start <= now < end, reason=reason)
 
@@ -152,5 +149,5 @@ def covers(found, wanted):
             key in found and covers(found[key], value) for key, value in wanted.items()
         )
     if isinstance(wanted, list):
-        return isinstance(found, list) and len(found) == len(wanted) and all(map(covers, found, wanted))
+        return isinstance(found, list) and len(found) == len(wanted) and all(map(covers, found, wanted, strict=True))
     return found == wanted

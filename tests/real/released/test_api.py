@@ -11,7 +11,6 @@ from support.command_line import environment
 from support.waiting import LONG_WAIT
 
 
-@pytest.mark.skipif(sys.version_info < (3, 11), reason="platform: the record may have inherited names of Python 3.11")
 def test_the_recorded_api_still_exists(tmp_path):
     if missing := [name for name in ("celery", "django", "flask") if not find_spec(name)]:
         pytest.skip(f"needs {', '.join(missing)}")

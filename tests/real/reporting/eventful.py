@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
@@ -61,7 +61,7 @@ def _add_schedules(site, web):
     reports = web.schedule_set("reports", retry=_LONG)(lambda item: fail() if item == "broken" else None)
     for item in "broken", "sent", "unpaid":
         reports.set(item, RARELY)
-    reports.set("later", datetime.now(timezone.utc) + timedelta(days=30))
+    reports.set("later", datetime.now(UTC) + timedelta(days=30))
     reports.pause("unpaid", reason="no credit")
     reports.trigger("sent", timeout=MAX_WAIT)
     with pytest.raises(coord.CoordError, match="offline"):

@@ -618,7 +618,6 @@ def test_inline_and_wrapped_commands_parse(capsys: pytest.CaptureFixture[str]) -
 
 
 def test_the_documented_config_file_is_valid(workdir: Path) -> None:
-    pytest.importorskip("tomllib", reason="platform: tomllib came with Python 3.11")
     (text,) = blocks(read("cli"), "toml")
     (workdir / "member.toml").write_text(text)
     parser = argparse.ArgumentParser()

@@ -9,7 +9,7 @@ import re
 import shlex
 import signal
 from contextlib import nullcontext
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from itertools import pairwise
 from pathlib import Path
 from zoneinfo import ZoneInfo
@@ -480,7 +480,7 @@ def test_the_table_of_timetables(console):
     worker = console(OPENING)
     for number, (when, check) in enumerate(checks.items()):
         due = worker.ask(f"here.schedule('job{number}', {when})(lambda: None).next_due().timestamp()")
-        assert check(datetime.fromtimestamp(float(due), timezone.utc)), when
+        assert check(datetime.fromtimestamp(float(due), UTC)), when
 
 
 def nightly_report(head):
@@ -502,7 +502,7 @@ def test_the_job_commands_operate_the_nightly_report(here, start):
 
     command(page, "coord job run reports/nightly -d", *wait)
     due = datetime.fromisoformat(worker.read())
-    assert timedelta(0) <= datetime.now(timezone.utc) - due < timedelta(hours=26)
+    assert timedelta(0) <= datetime.now(UTC) - due < timedelta(hours=26)
     for _ in range(2):
         here.config.delete("reports/last")
         command(page, "coord job run reports/nightly --due", *wait)

@@ -1,16 +1,13 @@
-"""A seed produces the same trace in every process, under every hash seed and Python version."""
+"""A seed produces the same trace in every process, under every hash seed."""
 
 from __future__ import annotations
 
 import functools
 import os
-import shutil
 import subprocess
 import sys
 from pathlib import Path
 
-import cronsim
-import msgpack
 import pytest
 
 import coord
@@ -28,11 +25,11 @@ def _local_hashes() -> list[str]:
     return [Case(seed).trace_hash() for seed in _SEEDS]
 
 
-def _hashes_from(python: str, hash_seed: str, *path: str) -> list[str]:
+def _hashes_from(hash_seed: str, *path: str) -> list[str]:
     search = search_path(*path)
     environment = {**os.environ, "PYTHONHASHSEED": hash_seed, "PYTHONPATH": search}
     result = subprocess.run(
-        [python, "-c", _PROGRAM], env=environment, capture_output=True, text=True, check=False, timeout=110
+        [sys.executable, "-c", _PROGRAM], env=environment, capture_output=True, text=True, check=False, timeout=110
     )
     assert result.returncode == 0, result.stderr
     return result.stdout.split()
@@ -43,43 +40,8 @@ def test_a_seed_gives_the_same_trace_in_another_process() -> None:
     drawn = [draw(seed) for seed in _SEEDS]
     assert any(knobs.options["lease_reads"] for knobs in drawn) and any(knobs.members == 5 for knobs in drawn)
     assert any(knobs.hardware.sync_time for knobs in drawn) and any(knobs.rot_every < 100 for knobs in drawn)
-    result = _hashes_from(sys.executable, "1", *filter(None, sys.path))
+    result = _hashes_from("1", *filter(None, sys.path))
     assert result == _local_hashes()
-
-
-def _other_python() -> str | None:
-    """Return an interpreter of another Python version, 3.10 or later, or None."""
-    home = Path.home() / ".pyenv" / "versions"
-    for minor in (13, 10, 12, 11):
-        if minor == sys.version_info[1]:
-            continue
-        found = [shutil.which(f"python3.{minor}"), *sorted(map(str, home.glob(f"3.{minor}.*/bin/python3")))]
-        for python in filter(None, found):
-            asked = [python, "-c", "import sys; print(sys.version_info[:2])"]
-            result = subprocess.run(asked, capture_output=True, text=True, check=False, timeout=60)
-            if result.stdout.strip() == f"(3, {minor})":
-                return python
-    return None
-
-
-@pytest.mark.slow
-def test_a_seed_gives_the_same_trace_in_another_python(tmp_path: Path) -> None:
-    python = _other_python()
-    if python is None:
-        pytest.skip("there is no other Python here")
-    # No package must be built, because the simulation needs no socket, and msgpack works without its extension.
-    (tmp_path / "zmq").mkdir()
-    for module in ("__init__", "backend", "utils"):
-        (tmp_path / "zmq" / f"{module}.py").write_text(
-            "from unittest.mock import MagicMock\n\n\ndef __getattr__(name):\n    return MagicMock()\n"
-        )
-    package = Path(msgpack.__file__).parent
-    (tmp_path / "msgpack").mkdir()
-    for source in package.glob("*.py"):
-        shutil.copy(source, tmp_path / "msgpack")
-    shutil.copytree(Path(cronsim.__file__).parent, tmp_path / "cronsim")
-    installed = str(Path(coord.__file__).parents[1])
-    assert _hashes_from(python, "7", str(tmp_path), installed) == _local_hashes(), python
 
 
 SCENARIO = Path(__file__).with_name("programs") / "virtual_group_trace.py"

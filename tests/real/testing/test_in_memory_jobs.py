@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from contextlib import contextmanager
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
@@ -52,7 +52,7 @@ def test_a_triggered_failure_and_its_retry(here):
     earlier = due - timedelta(seconds=LONG_PERIOD)
     assert report.trigger(due=earlier).key == earlier.isoformat()
     with pytest.raises(coord.ConfigurationError, match="not a due time"):
-        report.trigger(due=datetime(2026, 1, 1, tzinfo=timezone.utc))
+        report.trigger(due=datetime(2026, 1, 1, tzinfo=UTC))
 
 
 def test_an_async_trigger_runs_on_the_event_loop_of_the_test(tmp_path):

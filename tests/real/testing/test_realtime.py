@@ -62,7 +62,7 @@ def test_calls_from_many_threads_while_leaders_die(group: Group) -> None:
             # The node of a killed member stays closed, so look up the member's current node each time.
             try:
                 group[name].config.update("n", lambda value: value + 1, default=0)
-            except (coord.ClosedError, coord.OutcomeUnknown):
+            except coord.ClosedError, coord.OutcomeUnknown:
                 continue
             done += 1
         return done

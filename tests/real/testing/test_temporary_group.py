@@ -14,8 +14,6 @@ import pytest
 from support.server import environment
 from support.waiting import LONG_WAIT
 
-pytestmark = pytest.mark.newest
-
 SHOP = """
 import threading
 import coord

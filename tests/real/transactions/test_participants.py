@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sqlite3
-import sys
 from contextlib import closing, suppress
 
 import psycopg
@@ -19,7 +18,7 @@ from support.databases import Postgres, connect, dsn, make_sqlite, read, run, wr
 from support.simulated_databases import Database
 from support.whole_map import all_keys
 
-SQLITE_MODES += [{"autocommit": True}, {"autocommit": False}] * (sys.version_info >= (3, 12))
+SQLITE_MODES += [{"autocommit": True}, {"autocommit": False}]
 
 
 @on(

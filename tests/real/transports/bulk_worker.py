@@ -44,7 +44,7 @@ if __name__ == "__main__":
     for line in sys.stdin:
         try:
             answer = eval(line)
-        except (coord.Unavailable, coord.OutcomeUnknown):
+        except coord.Unavailable, coord.OutcomeUnknown:
             logging.exception(line)
             answer = None
         print(json.dumps(answer, default=str), flush=True)

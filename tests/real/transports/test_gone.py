@@ -164,7 +164,7 @@ def test_probing_ends_when_the_peer_is_back(tcp_harness: TransportHarness, monke
             try:
                 connections.append(listener.accept()[0])
                 connections[-1].sendall(GREETING + READY_ROUTER)
-            except (TimeoutError, ConnectionError, BrokenPipeError):  # no connection, or a probe that has closed
+            except TimeoutError, ConnectionError, BrokenPipeError:  # no connection, or a probe that has closed
                 return True
             return True
 

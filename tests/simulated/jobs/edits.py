@@ -8,7 +8,7 @@ from __future__ import annotations
 import random
 from collections import Counter
 from contextlib import suppress
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from unittest.mock import patch
 
 import coord
@@ -26,7 +26,7 @@ ITEMS = ["a", "a/b", "c", "d", "e"]
 
 
 def moment(time):
-    return datetime.fromtimestamp(time, timezone.utc)
+    return datetime.fromtimestamp(time, UTC)
 
 
 class Edits:

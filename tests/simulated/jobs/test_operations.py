@@ -2,7 +2,7 @@
 
 import random
 from contextlib import suppress
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from itertools import pairwise
 from urllib.error import HTTPError
 
@@ -59,9 +59,9 @@ def test_a_trigger_overrides_a_pause_the_retry_delay_and_attempts(site):
     with pytest.raises(coord.CoordError, match=r"(?s)failed in .*no printer.*in fail"):
         job.trigger()
     assert [job.trigger().outcome, job.trigger().outcome, job.trigger(again=True).outcome] == ["ran", "done", "ran"]
-    job.trigger(due=datetime.fromtimestamp(NOON - DAY, timezone.utc))
+    job.trigger(due=datetime.fromtimestamp(NOON - DAY, UTC))
     with pytest.raises(coord.ConfigurationError, match="not a due time"):
-        job.trigger(due=datetime.fromtimestamp(NOON - 1, timezone.utc))
+        job.trigger(due=datetime.fromtimestamp(NOON - 1, UTC))
     assert seconds(site) == [0, 0, 0, -DAY] and not site["c"].config.keys("coord/once-triggers/")
     assert {attempt.triggered_by for attempt in attempts(site)} == {"c"}
 

@@ -100,7 +100,7 @@ def worker():
 def raises(function, *arguments):
     try:
         function(*arguments)
-    except (coord.OwnershipError, coord.NotHeld):
+    except coord.OwnershipError, coord.NotHeld:
         return True
     return False
 

@@ -235,7 +235,7 @@ class Worker:
         seen = machine.epoch, machine.applied_index, machine.store.revision
         if seen == self._seen:
             return
-        require(all(map(int.__ge__, seen, self._seen)), "older state", (self.name, self._seen, seen))
+        require(all(map(int.__ge__, seen, self._seen, strict=True)), "older state", (self.name, self._seen, seen))
         has_changed, self._seen = seen[2] != self._seen[2], seen
         while change := self._watch.take():
             require(change.revision >= self._watched_revision, "falling revision", (self.name, change))

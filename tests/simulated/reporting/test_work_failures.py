@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import builtins
 import signal
 import sys
 import uuid
@@ -300,8 +299,7 @@ def exit_request(module, code):
 
 
 def group_of(*errors):
-    module = builtins if sys.version_info >= (3, 11) else pytest.importorskip("exceptiongroup")
-    return module.BaseExceptionGroup("tasks", errors)
+    return BaseExceptionGroup("tasks", errors)
 
 
 class Exit(RuntimeError):

@@ -7,11 +7,9 @@ run again on a disk with the same file names and the same bytes in every file th
 from __future__ import annotations
 
 import hashlib
-from typing import Generic, TypeVar
 
 from coord.testing.memory_disk import MemoryDisk
 
-Result = TypeVar("Result")
 #: Every directory and file, with each file's size and its bytes without trailing zeros.
 Picture = dict[str, tuple[int, bytes]]
 
@@ -55,7 +53,7 @@ class CrashDisk(MemoryDisk):
         return found
 
 
-class Seen(Generic[Result]):
+class Seen[Result]:
     """A cache of the result of recovery for each disk."""
 
     def __init__(self) -> None:

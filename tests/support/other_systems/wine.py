@@ -13,7 +13,7 @@ from pathlib import Path
 
 from support.checkout import ROOT, ported_files
 
-_VERSION = "3.12"
+_VERSION = "3.15"
 _HOME = ROOT / ".tox" / "wine"
 _PYTHON = _HOME / "python"
 _PACKAGES = [

@@ -64,7 +64,7 @@ class Prepared(PostgresTransaction):
         try:
             with self._replicated(), self._refusals():
                 self._prepare()
-        except (TransactionAborted, HeuristicMixed):
+        except TransactionAborted, HeuristicMixed:
             self._may_be_prepared = False
             raise
         self._driver.release()

@@ -28,7 +28,7 @@ _ROLLS_BACK = (_DISK_FULL, "disk I/O error", "interrupted")
 class SQLite(DecisionTable):
     def __init__(self, connection: Any) -> None:
         self._connection = connection
-        #: From Python 3.12 on: the module keeps a transaction open at all times.
+        #: The module keeps a transaction open at all times.
         self._always_open = getattr(connection, "autocommit", None) is False
         self._needs_extra = False
         self._started = False

@@ -152,7 +152,7 @@ def answers(settings: Settings, member: coord.Member, timeout: float) -> bool:
     try:
         with coord.connect(member.address, timeout=timeout, **settings.for_client()) as client:
             return client.home == member.name
-    except (coord.Unavailable, coord.AuthenticationError, coord.IdentityError):
+    except coord.Unavailable, coord.AuthenticationError, coord.IdentityError:
         return False
 
 

@@ -49,6 +49,6 @@ def object_in(entries: Entries, key: str) -> dict[str, Any] | None:
     """Return the JSON object stored in `key`, or None if the key does not exist or holds something else."""
     try:
         found = json.loads(value_of(entries, key))
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None
     return found if isinstance(found, dict) else None

@@ -103,7 +103,7 @@ def _state(pid: int) -> str:
     """Return the state letter of a process, as `ps` shows it; "Z" if the process is gone."""
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return "Z"
 
 

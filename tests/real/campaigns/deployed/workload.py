@@ -132,7 +132,7 @@ class Workload(Clients):
         number = self._history.begin(client, "look", key=key, as_of=as_of, max_age=max_age)
         try:
             self._answer(number, self._node.config.entry(key, timeout=rng.uniform(*TIMEOUTS), max_age=max_age))
-        except (coord.TooStale, coord.Unavailable):
+        except coord.TooStale, coord.Unavailable:
             self._history.end(number, REFUSED)
 
     # -- Locks

@@ -94,7 +94,7 @@ class Clients:
             while not self._ending.is_set():
                 try:
                     target(name, rng)
-                except (coord.StorageError, coord.ClosedError, coord.IdentityError):
+                except coord.StorageError, coord.ClosedError, coord.IdentityError:
                     # The member has stopped. The scenario may repair it, so retry as an application would.
                     self._ending.wait(0.25)
 
@@ -142,7 +142,7 @@ class Clients:
                 revision=0 if entry is None else entry.revision,
                 value=None if entry is None else entry.value,
             )
-        except (coord.Unavailable, coord.QueueFull, coord.QuotaExceeded, coord.IdentityError):
+        except coord.Unavailable, coord.QueueFull, coord.QuotaExceeded, coord.IdentityError:
             self._recorder.end(number, REFUSED)
             self._ending.wait(PAUSE_AFTER_REFUSAL)
         except coord.OutcomeUnknown:
@@ -201,7 +201,7 @@ class Clients:
         number = self._recorder.begin(client, op, key=key, **asked)
         try:
             yield number
-        except (coord.Unavailable, coord.TooStale, coord.IdentityError):
+        except coord.Unavailable, coord.TooStale, coord.IdentityError:
             self._recorder.end(number, REFUSED)
             self._ending.wait(PAUSE_AFTER_REFUSAL)
         except coord.CoordError:

@@ -28,7 +28,7 @@ def operate(history, client, number):
         else:
             entry = here.config.entry(key) if number % 2 else next(iter(here.config.entries(key)), None)
             result = {"found": entry and Found(entry.value, entry.revision)}
-    except (coord.Unavailable, coord.OutcomeUnknown):
+    except coord.Unavailable, coord.OutcomeUnknown:
         history.unknown(operation)
     else:
         history.ok(time.monotonic(), operation, **result)

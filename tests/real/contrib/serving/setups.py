@@ -50,7 +50,7 @@ def roles(server):
 
 
 def children(server):
-    """Return the server's descendants. Since Python 3.14, a fork server is the parent of `multiprocessing` children."""
+    """Return the server's descendants. A fork server is the parent of `multiprocessing` children."""
     found = set()
     for process in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):  # the process has exited

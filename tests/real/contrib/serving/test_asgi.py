@@ -18,8 +18,6 @@ from real.contrib.serving.declarations import declare
 from real.contrib.serving.lifespans import TEST_CLIENT, run_lifespan
 from support.waiting import until
 
-pytestmark = pytest.mark.newest
-
 
 @pytest.fixture
 def here(directory, monkeypatch):

@@ -10,8 +10,6 @@ import pytest
 from support.server import environment
 from support.waiting import MAX_WAIT, until
 
-pytestmark = pytest.mark.newest
-
 pytest.importorskip("daphne")
 
 APPLICATION = """

@@ -9,8 +9,6 @@ import coord
 import coord.aio
 from coord.testing import in_memory
 
-pytestmark = pytest.mark.newest
-
 
 def with_flask(here, declare):
     app = pytest.importorskip("flask").Flask("shop")

@@ -4,7 +4,6 @@ import asyncio
 import copy
 import functools
 import inspect
-import sys
 import warnings
 from dataclasses import dataclass
 from typing import Annotated, get_type_hints
@@ -15,8 +14,6 @@ import coord.aio
 from coord.testing import in_memory
 from support.node_group import STEADY
 from support.waiting import until
-
-pytestmark = pytest.mark.newest
 
 fastapi = pytest.importorskip("fastapi")
 pydantic = pytest.importorskip("pydantic")
@@ -66,7 +63,7 @@ def post(endpoint, times=1, **options):
 
 
 def returning(annotation, result=ROW):
-    def endpoint(hold: "Undefined"):  # noqa: F821
+    def endpoint(hold: Undefined):  # noqa: F821
         return result
 
     endpoint.__annotations__["return"] = annotation
@@ -152,8 +149,6 @@ class Later(Customer):
 @pytest.mark.parametrize("decorator", ["locked", "once"])
 @pytest.mark.parametrize("form", ["strings", "deferred"])
 def test_annotations_resolve_as_on_the_undecorated_function(here, form, decorator, injected, is_async):
-    if form == "deferred" and sys.version_info < (3, 14):
-        pytest.skip("platform: annotations are deferred from Python 3.14 on")
     # Only a deferred annotation can refer to a local name.
     local = "refuse = globals().pop('refuse')" if form == "deferred" else ""
     source = ENDPOINTS.format(local=local, injected=injected, kind="async def" if is_async else "def")
@@ -181,7 +176,7 @@ def test_a_celery_task_with_string_annotations_may_get_an_argument_from_another_
     @app.task(shared=False)
     @with_database
     @here.sync.locked("name")
-    def charge(database: "Row", customer: "int"):
+    def charge(database: Row, customer: int):
         return database, customer
 
     charge.__header__(7)  # the check of `delay`
@@ -201,7 +196,7 @@ def test_an_endpoint_without_an_injected_parameter_keeps_its_annotation(here):
 
 @pytest.mark.parametrize("order", [1, -1])
 def test_two_decorators_remove_only_their_parameters(here, order):
-    def endpoint(leadership, customer: "int", key) -> "Customer":
+    def endpoint(leadership, customer: int, key) -> Customer:
         return ROW
 
     for decorate in [here.sync.leader_only("name"), here.sync.once("job", key="k")][::order]:
@@ -223,7 +218,7 @@ def test_methods_as_endpoints_and_dependencies(here):
             return hold.name
 
         @here.sync.once("job", key="k")
-        def job(self, key) -> "Customer":
+        def job(self, key) -> Customer:
             return ROW
 
     def endpoint(name: Annotated[str, fastapi.Depends(Service())]):

@@ -21,7 +21,6 @@ from support.server_options import checked
 from support.waiting import LONG_WAIT, until
 
 pytestmark = [
-    pytest.mark.newest,
     pytest.mark.slow,
     pytest.mark.skipif(sys.platform != "linux", reason="platform: reads /proc"),
 ]

@@ -19,8 +19,6 @@ from coord.testing import in_memory
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 
-pytestmark = pytest.mark.newest
-
 FORMS = "on_leader", "on_elected", "run", "lead", "leader_only"
 PAIRS = [pair for pair in itertools.product(FORMS, repeat=2) if pair != ("on_leader", "on_leader")]
 

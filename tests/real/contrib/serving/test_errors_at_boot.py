@@ -1,10 +1,8 @@
 """Real servers in which a new worker fails to load the application, while another worker is healthy."""
 
-import builtins
 import os
 import re
 import signal
-import sys
 from importlib.util import find_spec
 
 import pytest
@@ -15,8 +13,6 @@ from support.server import Server
 from support.server_options import PRELOAD, UVICORN, UWSGI, checked
 from support.slow import slow
 from support.waiting import MAX_WAIT, until
-
-pytestmark = pytest.mark.newest
 
 #: A worker that finds the file `fault` runs the code in it, during its migration.
 SETUP = """
@@ -141,7 +137,6 @@ def test_only_errors_that_a_restart_can_cure_are_temporary():
     assert not any(map(boot_errors.is_temporary, others))
 
 
-@pytest.mark.skipif(sys.version_info < (3, 11), reason="platform: exception groups need Python 3.11")
 def test_a_group_is_temporary_if_all_its_errors_are():
-    assert boot_errors.is_temporary(builtins.ExceptionGroup("", [coord.LockLost(), coord.Unavailable()]))
-    assert not boot_errors.is_temporary(builtins.ExceptionGroup("", [coord.LockLost(), KeyError()]))
+    assert boot_errors.is_temporary(ExceptionGroup("", [coord.LockLost(), coord.Unavailable()]))
+    assert not boot_errors.is_temporary(ExceptionGroup("", [coord.LockLost(), KeyError()]))

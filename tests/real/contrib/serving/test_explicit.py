@@ -17,8 +17,6 @@ from real.contrib.serving.declarations import declare, script
 from support.server import run
 from support.waiting import MAX_WAIT, until
 
-pytestmark = pytest.mark.newest
-
 PROGRAMS = Path(__file__).with_name("programs")
 UNSERVED = "No process serves election 'leader', schedule 'job', shards 'items'"
 

@@ -12,8 +12,6 @@ import coord.aio
 from coord._features.calls.caller import caller_of
 from coord.testing import Group
 
-pytestmark = pytest.mark.newest
-
 
 def test_a_leadership_whose_lease_runs_out_is_logged_and_counted_once(caplog):
     with Group(virtual=True) as group:

@@ -15,8 +15,6 @@ from support.server import Server
 from support.slow import slow
 from support.waiting import MAX_WAIT, until
 
-pytestmark = pytest.mark.newest
-
 PRELUDE = """
 import threading, time
 import coord

@@ -14,8 +14,6 @@ from support.server_options import PRELOAD, UVICORN, UWSGI, checked
 from support.slow import slow
 from support.waiting import MAX_WAIT, until
 
-pytestmark = pytest.mark.newest
-
 SETUP = """
 import os
 import coord, coord.aio, coord.contrib.asgi

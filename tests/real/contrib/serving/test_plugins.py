@@ -30,8 +30,6 @@ from support.server_options import UWSGI, checked
 from support.slow import slow
 from support.waiting import MAX_WAIT, until
 
-pytestmark = pytest.mark.newest
-
 
 @pytest.fixture
 def here(directory, monkeypatch):

@@ -17,8 +17,6 @@ from real.contrib.serving.declarations import declare, script
 from support.server import Server, run
 from support.waiting import until
 
-pytestmark = pytest.mark.newest
-
 
 @pytest.fixture
 def here(directory, monkeypatch):

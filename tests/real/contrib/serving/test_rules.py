@@ -19,8 +19,6 @@ from real.contrib.serving.declarations import declare, script
 from support.server import run
 from support.waiting import until
 
-pytestmark = pytest.mark.newest
-
 PROGRAMS = Path(__file__).with_name("programs")
 
 

@@ -38,8 +38,6 @@ from support.server import Server
 from support.server_options import PRELOAD, UVICORN, UWSGI, UWSGI_RECOMMENDED, checked
 from support.waiting import MAX_WAIT, until
 
-pytestmark = pytest.mark.newest
-
 NEITHER = ()
 
 
@@ -97,13 +95,12 @@ SETUPS = {
     "pool-forkserver": Setup("real.contrib.serving.pool forkserver", 0, tasks=2, default=NEITHER),
 }
 #: These setups start and stop the frameworks that test_start_and_stop.py does not cover.
-OLDEST = ("celery", "rq", "dramatiq", "django-reloader")
+ALWAYS_OPEN = ("celery", "rq", "dramatiq", "django-reloader")
 
 
 def marks(name, rule):
-    if rule == "open" and name in OLDEST:
-        return pytest.mark.oldest
-    return () if rule in SETUPS[name].default else pytest.mark.slow
+    is_default = rule in SETUPS[name].default or (rule == "open" and name in ALWAYS_OPEN)
+    return () if is_default else pytest.mark.slow
 
 
 ROWS = [pytest.param(name, rule, marks=marks(name, rule)) for name, setup in SETUPS.items() for rule in setup.rules]

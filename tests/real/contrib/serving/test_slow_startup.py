@@ -9,8 +9,6 @@ import pytest
 from support.checkout import search_path
 from support.slow import slow
 
-pytestmark = pytest.mark.newest
-
 SETUP = """
 import time
 import coord, coord.contrib.asgi, coord.contrib.wsgi

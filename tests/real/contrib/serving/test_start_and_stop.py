@@ -16,8 +16,6 @@ from support.server import Server
 from support.server_options import UVICORN, UWSGI, checked
 from support.waiting import MAX_WAIT, until
 
-pytestmark = pytest.mark.newest
-
 for module in "daphne", "fastapi", "granian", "gunicorn", "hypercorn", "pyuwsgi", "quart", "uvicorn", "waitress":
     if find_spec(module) is None:
         pytest.skip(f"{module} is not installed", allow_module_level=True)
@@ -80,7 +78,6 @@ ROWS = {
 }
 
 
-@pytest.mark.oldest
 @pytest.mark.parametrize("name", ROWS)
 def test_the_work_runs_between_startup_and_shutdown(directory, name):
     row = ROWS[name]

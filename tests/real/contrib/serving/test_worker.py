@@ -14,8 +14,6 @@ import coord
 from support.server import Server
 from support.waiting import MAX_WAIT, until
 
-pytestmark = pytest.mark.newest
-
 PRELUDE = """
 import asyncio, contextlib, logging, os, signal, threading, time
 import coord, coord.aio

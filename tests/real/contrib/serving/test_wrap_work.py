@@ -19,8 +19,6 @@ from coord._process.coordinators.serving import KitMode
 from support.fork_server import run_forked
 from support.waiting import MAX_WAIT, until
 
-pytestmark = pytest.mark.newest
-
 PROGRAMS = Path(__file__).with_name("programs")
 KINDS = {"schedule": "schedule", "on_elected": "election", "on_revoked": "election", "shard": "shard"}
 #: "lambda" is a regular function that returns a coroutine.

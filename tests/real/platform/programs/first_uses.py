@@ -13,7 +13,7 @@ import sys
 import threading
 import time
 from contextlib import closing, suppress
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 import coord
 from coord._platform import forks
@@ -81,7 +81,7 @@ def use_jobs(here):
     assert failed.wait(WAIT)
     ran = threading.Event()
     items = here.schedule_set("set")(lambda item: ran.set())
-    items.set("item", datetime.now(timezone.utc))
+    items.set("item", datetime.now(UTC))
     assert ran.wait(WAIT)
 
 

@@ -1,8 +1,8 @@
 """Interrupts each kind of mutex with real signals, and prints how many mutexes stayed locked."""
 
 import signal
+import threading
 
-from coord._platform.mutexes import new_lock, new_rlock
 from coord._platform.statements import InterruptSafeCondition
 
 
@@ -15,7 +15,7 @@ def use(mutex):
 
 signal.signal(signal.SIGALRM, signal.default_int_handler)
 leaks = 0
-for create in [new_lock, new_rlock, InterruptSafeCondition] * 300:
+for create in [threading.Lock, threading.RLock, InterruptSafeCondition] * 300:
     mutex = create()
     try:
         use(mutex)

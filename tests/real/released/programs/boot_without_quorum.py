@@ -10,6 +10,6 @@ here = coord.from_env(data_dir="shared", name="a", bind=peers["a"], peers=peers)
 try:
     with here.lock("migration", timeout=1):
         print("migrated")
-except (coord.LockTimeout, coord.Unavailable):
+except coord.LockTimeout, coord.Unavailable:
     print("skipped the migration")
 print("exiting")

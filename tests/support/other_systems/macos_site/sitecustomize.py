@@ -12,7 +12,7 @@ import time
 import types
 
 _LINUX_ONLY = {
-    os: "pidfd_open fdatasync posix_fallocate posix_fadvise pipe2 eventfd memfd_create waitid sched_getaffinity "
+    os: "pidfd_open fdatasync posix_fallocate posix_fadvise pipe2 eventfd memfd_create sched_getaffinity "
     "sched_setaffinity copy_file_range getxattr listxattr O_DIRECT O_PATH O_TMPFILE P_PIDFD RWF_DSYNC RWF_NOWAIT "
     "preadv pwritev",  # only builds for macOS 11 and later have these two
     select: "epoll POLLRDHUP",

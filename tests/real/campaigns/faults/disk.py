@@ -90,7 +90,7 @@ class FaultyDisk(OsFiles):
 
     def _note(self, what: str, handle: int, *numbers: int) -> None:
         line = [what, os.fstat(handle).st_ino, *numbers]
-        os.write(self._journal, json.dumps(line).encode() + b"\n")
+        os.write(self._journal, b"\n" + json.dumps(line).encode())
 
 
 @dataclass(slots=True)
@@ -107,7 +107,9 @@ def cut_power(directory: Path, journal: Path, rng: random.Random) -> int:
     preallocated with zeros, so lost data reads as zeros.
     """
     files: dict[int, _Unsynced] = {}
-    for text in journal.read_bytes().split(b"\n")[:-1]:
+    for text in journal.read_bytes().splitlines():
+        if not text.endswith(b"]"):
+            continue  # a kill can end a write at a page boundary, and the next process appends to it
         what, inode, *numbers = json.loads(text)
         if what == "write":
             files.setdefault(inode, _Unsynced()).writes.append((numbers[0], numbers[1]))

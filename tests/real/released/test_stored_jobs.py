@@ -1,6 +1,6 @@
 """Jobs use the records of releases that stored fewer fields. stored/README.md describes the data."""
 
-from datetime import datetime
+from datetime import datetime, timedelta
 
 import pytest
 
@@ -23,7 +23,8 @@ def test_only_superseded_periods_are_deleted_to_make_room(harness):
     with open_stored("jobs-v2", harness.directory, max_keys=64) as here:
 
         def call(key):
-            return here.once("report", key=key, on_busy="wait")(lambda: None).run().outcome
+            # The stored records must not expire, whenever this test runs.
+            return here.once("report", key=key, on_busy="wait", keep=timedelta(days=3650))(lambda: None).run().outcome
 
         assert len(records(here.config)) == 63
         assert [call("60"), call("61"), call("中" * 66)] == ["done", "ran", "ran"]

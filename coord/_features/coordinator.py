@@ -657,7 +657,7 @@ class Coordinator:
         due time that has already completed does not run again.
 
         when: a five-field cron expression, or an interval of at least 1 second, aligned to the Unix epoch.
-        tz: the IANA name of the time zone, such as "Europe/Berlin", a `ZoneInfo`, a pytz zone, or `timezone.utc`.
+        tz: the IANA name of the time zone, such as "Europe/Berlin", a `ZoneInfo`, a pytz zone, or `datetime.UTC`.
             With the Django plugin, it is required if `when` would have other due times in the project's TIME_ZONE.
             Intervals ignore it. If the system has no time zone database, zones other than UTC need the tzdata package.
         grace: how many seconds after a due time a run or retry may still start. None means until the next due time.

@@ -3,8 +3,6 @@
 Each transaction runs its steps in order on a dedicated thread, so cancelling a task never interrupts a step.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor

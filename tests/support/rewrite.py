@@ -107,6 +107,6 @@ def _find(module: types.CodeType, name: str) -> types.CodeType:
         if isinstance(constant, types.CodeType):
             if constant.co_name == name:
                 return constant
-            if constant.co_name == "_Around":
+            if constant.co_name in ("_Around", f"<generic parameters of {name}>"):
                 return _find(constant, name)
     raise AssertionError(f"the compiled code has no function {name}")

@@ -301,7 +301,7 @@ def zone_name(tz: str | tzinfo) -> str:
         return name
     raise ConfigurationError(
         f"tz={tz!r:.100} has no IANA name, so other workers could not load it. Pass a name such as 'Europe/Berlin', a "
-        "ZoneInfo or pytz zone with such a name, or timezone.utc."
+        "ZoneInfo or pytz zone with such a name, or datetime.UTC."
     )
 
 

@@ -141,7 +141,7 @@ def test_a_task_that_has_left_its_block_is_not_reported(caplog, monkeypatch):
 def test_cleanup_gets_half_of_the_lock_delay_and_at_least_five_seconds(lock_delay, seconds):
     async def main():
         async with one() as here, here.lock("mail", lock_delay=lock_delay) as hold:
-            overruns.overrun_timer(hold)(task, None)
+            overruns.overrun_timer(hold)(task)
 
     task = Mock()
     run(main())

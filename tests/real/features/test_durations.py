@@ -25,9 +25,7 @@ EXEMPT = re.compile(
     r"(aio\.)?(Entry|Hold|Holder|Lead|Leader|LeaderChange|LockInfo|Member|RegisterUnknown|Status|TransactionStatus"
     r"|(Distributed|ThreePhase)?Transaction|WaiterInfo|Watch)\(|.*\((value|argument|fn|loss|clock_drift)\)"
 )
-DURATIONS = sorted(
-    label for label, kind in PARAMETERS.items() if re.search("float|_Seconds", kind) and not EXEMPT.match(label)
-)
+DURATIONS = sorted(label for label, kind in PARAMETERS.items() if "float" in kind and not EXEMPT.match(label))
 NEGATIVE = timedelta(seconds=-1)
 
 
@@ -189,7 +187,11 @@ async def call(here, label, value):
 
 @pytest.mark.parametrize("label", DURATIONS)
 def test_the_annotation_allows_a_timedelta(label):
-    assert re.search("timedelta|_Seconds", PARAMETERS[label])
+    target, parameter = split(label)
+    if target == "Options":  # only type checkers see the full type of its fields
+        assert f" {parameter}: _Seconds" in inspect.getsource(coord.Options)
+    else:
+        assert "timedelta" in PARAMETERS[label]
 
 
 @pytest.mark.parametrize("label", [label for label in DURATIONS if not SEPARATE.match(label)])

@@ -292,6 +292,7 @@ def test_the_member_config_survives_serialization(tmp_path: Path) -> None:
     assert replace(decoded, keys=keys) == replace(config, registry=None)
 
 
+@pytest.mark.skipif(not hasattr(os, "pidfd_open"), reason="platform: needs os.pidfd_open")
 def test_this_process_can_be_opened() -> None:
     own = this_process()
     assert own is not None

@@ -1,12 +1,14 @@
 """`locked`, `leader_only` and `once` as FastAPI, Django, Flask and Celery apply them."""
 
+# ruff: noqa: UP037 - the tests need annotations that are strings
+
 import asyncio
 import copy
 import functools
 import inspect
 import warnings
 from dataclasses import dataclass
-from typing import Annotated, get_type_hints
+from typing import Annotated, TypedDict, get_type_hints
 
 import pytest
 
@@ -36,7 +38,7 @@ class Refusal(pydantic.BaseModel):
     reason: str
 
 
-class Summary(pytest.importorskip("typing_extensions").TypedDict):
+class Summary(TypedDict):
     name: str
 
 
@@ -63,7 +65,7 @@ def post(endpoint, times=1, **options):
 
 
 def returning(annotation, result=ROW):
-    def endpoint(hold: Undefined):  # noqa: F821
+    def endpoint(hold: "Undefined"):  # noqa: F821
         return result
 
     endpoint.__annotations__["return"] = annotation
@@ -176,7 +178,7 @@ def test_a_celery_task_with_string_annotations_may_get_an_argument_from_another_
     @app.task(shared=False)
     @with_database
     @here.sync.locked("name")
-    def charge(database: Row, customer: int):
+    def charge(database: "Row", customer: "int"):
         return database, customer
 
     charge.__header__(7)  # the check of `delay`
@@ -196,7 +198,7 @@ def test_an_endpoint_without_an_injected_parameter_keeps_its_annotation(here):
 
 @pytest.mark.parametrize("order", [1, -1])
 def test_two_decorators_remove_only_their_parameters(here, order):
-    def endpoint(leadership, customer: int, key) -> Customer:
+    def endpoint(leadership, customer: "int", key) -> "Customer":
         return ROW
 
     for decorate in [here.sync.leader_only("name"), here.sync.once("job", key="k")][::order]:
@@ -218,7 +220,7 @@ def test_methods_as_endpoints_and_dependencies(here):
             return hold.name
 
         @here.sync.once("job", key="k")
-        def job(self, key) -> Customer:
+        def job(self, key) -> "Customer":
             return ROW
 
     def endpoint(name: Annotated[str, fastapi.Depends(Service())]):

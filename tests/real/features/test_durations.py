@@ -189,7 +189,7 @@ async def call(here, label, value):
 def test_the_annotation_allows_a_timedelta(label):
     target, parameter = split(label)
     if target == "Options":  # only type checkers see the full type of its fields
-        assert f" {parameter}: _Seconds" in inspect.getsource(coord.Options)
+        assert f" {parameter}: _Seconds" in inspect.getsource(coord.options)
     else:
         assert "timedelta" in PARAMETERS[label]
 

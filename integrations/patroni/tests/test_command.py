@@ -1,20 +1,14 @@
 """`patroni-coord`, and through it the settings."""
 
-import os
 import re
-import shutil
-import subprocess
-import sys
 from pathlib import Path
 
-import patroni
 import pytest
 import yaml
 
 from coord._consensus.security.keys import generate
 from patroni_coord import settings
 from patroni_coord.cli import main
-from patroni_coord.releases import store_class
 
 GUIDE = (Path(__file__).parents[1] / "README.md").read_text()
 MEMBER = {"seeds": ["127.0.0.1:7400"], "bind": "127.0.0.1:7400", "data_dir": "member"}
@@ -93,31 +87,3 @@ def test_the_environment_is_enough(monkeypatch, capsys):
         monkeypatch.setenv(f"PATRONI_{name}", text)
     assert main(["validate", "--only-coord"]) == 0
     assert capsys.readouterr().out == "ok: a is a client of group orders\n"
-
-
-def test_a_release_with_another_interface_is_refused():
-    with pytest.raises(ImportError, match=r"this is 3\.1\.0"):
-        store_class("3.1.0")
-
-
-@pytest.mark.slow
-def test_a_link_lets_a_patroni_outside_the_venv_find_coord(tmp_path):
-    site = Path(patroni.__file__).parents[1]
-    shutil.copytree(site / "patroni", tmp_path / "patroni", ignore=shutil.ignore_patterns("coord.*"))
-    for package in site.iterdir():
-        if not package.name.startswith(("patroni", "coord", "zmq", "msgpack")):
-            (tmp_path / package.name).symlink_to(package)
-    system = {"env": {**os.environ, "PYTHONPATH": str(tmp_path)}, "cwd": tmp_path}
-
-    def link(*flags):
-        return subprocess.run([Path(sys.executable).with_name("patroni-coord"), "link", *flags], **system).returncode
-
-    def found():
-        program = "from patroni.dcs import iter_dcs_classes as each; print(*dict(each({'coord': {}})))"
-        return subprocess.check_output([sys.executable, "-S", "-c", program], text=True, **system).split()
-
-    assert found() == []
-    assert link() == link() == 0 and found() == ["coord"]
-    assert link("--remove") == 0 and found() == []
-    (tmp_path / "patroni/dcs/coord.py").write_text("somebody's")
-    assert link() == link("--remove") == 1

@@ -19,7 +19,6 @@ from patroni.exceptions import PatroniException
 
 import coord
 from patroni_coord import joining, settings
-from patroni_coord.releases import store_class
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -29,8 +28,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
     validate = commands.add_parser("validate", help="check Patroni's configuration, including the coord section")
     validate.add_argument("file", nargs="?", default="", help="file or directory (default: only the environment)")
     validate.add_argument("--only-coord", action="store_true", help="skip Patroni's check of the other sections")
-    link = commands.add_parser("link", help="make coord available to a Patroni that was installed from Debian")
-    link.add_argument("--remove", action="store_true", help="remove the link")
     member = commands.add_parser("member", help="run this machine's member until interrupted, even without Patroni")
     member.add_argument("file", nargs="?", default="", help="Patroni's configuration, as for validate")
     given = parser.parse_args(arguments)
@@ -38,7 +35,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if given.command == "member":
             _run_member(given.file)
         else:
-            print(_link(given.remove) if given.command == "link" else _validate(given.file, given.only_coord))
+            print(_validate(given.file, given.only_coord))
     except (coord.CoordError, PatroniException, ImportError, OSError, yaml.YAMLError) as error:
         print(error, file=sys.stderr)
         return 1
@@ -46,13 +43,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _validate(file: str, only_coord: bool) -> str:
-    store_class()
     config = _load(file)
     stores = {module.rpartition(".")[2] for module in dcs.dcs_modules()}
     others = sorted(stores.intersection(config) - {"coord"})
     problems = [f"{name} is configured beside coord, but Patroni uses only one store. Remove it." for name in others]
     if "coord" not in stores:
-        problems.append("Patroni cannot find coord. Run patroni-coord link.")
+        problems.append("Patroni cannot find coord. Install both in one virtual environment.")
     try:
         chosen = settings.read({**config["coord"], "name": config.get("name", "unnamed")})
         chosen.check()
@@ -121,26 +117,6 @@ def _check_place(own: str | None, postgres: object) -> None:
 
 
 def _found_by_patroni(config: dict[str, Any]) -> list[str]:
-    if hasattr(validator, "populate_validate_params"):
-        validator.populate_validate_params(ignore_listen_port=True)  # so that a running Patroni can be checked
+    validator.populate_validate_params(ignore_listen_port=True)  # so that a running Patroni can be checked
     # Patroni's validator requires a store that it knows. It makes no connection to check this one.
     return list(validator.schema({**config, "kubernetes": {"labels": {}}}) or ())
-
-
-def _link(remove: bool) -> str:
-    own = Path(__file__).resolve().parents[1] / "patroni" / "dcs" / "coord.py"
-    place = Path(dcs.__file__).resolve().with_name("coord.py")
-    if place == own:
-        return (
-            f"The Patroni in {place.parents[1]} needs no link. For the system's Patroni, install patroni-coord in a "
-            "venv created with /usr/bin/python3 -m venv --system-site-packages."
-        )
-    if place.exists() and not place.is_symlink():
-        raise FileExistsError(f"{place} is a file, not a link. Nothing was changed. Uninstall its package.")
-    if remove:
-        place.unlink(missing_ok=True)
-        return f"removed {place}"
-    store_class()
-    place.unlink(missing_ok=True)
-    place.symlink_to(own)
-    return f"linked {place} to {own}"

@@ -15,7 +15,7 @@ Entries = Mapping[str, coord.Entry]
 
 
 def cluster_fields(entries: Entries) -> dict[str, Any]:
-    """Return the fields that Patroni's `Cluster` has in all supported releases."""
+    """Return the fields of Patroni's `Cluster`, except for its status."""
 
     def parsed(kind: Any, key: str) -> Any:
         return kind.from_node(entries[key].revision, entries[key].value) if key in entries else None

@@ -191,7 +191,7 @@ class Store(dcs.AbstractDCS):
 
     def _update_leader(self, leader: Any) -> bool:
         with _needed("renew the leader key"):
-            revision = leader[0] if leader and leader.name == self._name else None  # `version`; in 3.0 `index`
+            revision = leader.version if leader and leader.name == self._name else None
             return self._lead(revision)
 
     def _lead(self, revision: int | None) -> bool:

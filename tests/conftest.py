@@ -56,9 +56,6 @@ if not windows.IS_WINDOWS and signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
 _COMPILED = ""
 if os.environ.pop("PYTHONDONTWRITEBYTECODE", ""):
     _COMPILED = os.environ["PYTHONPYCACHEPREFIX"] = tempfile.mkdtemp(prefix="coord-test-compiled-")
-# tox sets this for the tests themselves. The programs that they start get the default encoding, as users' programs do.
-if "PYTEST_XDIST_WORKER" in os.environ:
-    os.environ.pop("PYTHONUTF8", None)
 # The tests may run in a container, where every single-member group would log a warning, or refuse to start.
 os.environ["COORD_SINGLE_MACHINE"] = "1"
 # Many tests bind a socket in `tmp_path`. Under the TMPDIR of macOS, its path would exceed the limit of 103 bytes.

@@ -42,7 +42,7 @@ def _check_urllib3() -> None:
 
         if hasattr(HTTPResponse, "read1"):
             return
-    raise ConfigurationError("The etcd backend needs urllib3 2.2 or later: pip install 'urllib3>=2.2'")
+    raise ConfigurationError("The etcd backend needs a current urllib3: pip install 'urllib3>=2.8.1'")
 
 
 def _check_release(backend: str) -> None:

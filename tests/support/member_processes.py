@@ -14,7 +14,6 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
-from concurrent.futures import TimeoutError as FutureTimeout
 from pathlib import Path
 from typing import Any
 
@@ -123,8 +122,8 @@ class MemberProcess:
         """Send a request and return its result. Raises the member's exception, or MemberGone."""
         try:
             return self.ask(do, **arguments).result(MAX_WAIT)
-        except FutureTimeout as error:
-            # On Python 3.11 and later, coord's own timeouts are caught here too.
+        except TimeoutError as error:
+            # coord's own timeouts are caught here too.
             if isinstance(error, coord.CoordError):
                 raise
             raise AssertionError(

@@ -67,7 +67,6 @@ class Bytecodes:
         self._is_counting = False
         self._omitted: Collection[str] = ()
         self._counts: defaultdict[str, int] = defaultdict(int)
-        sys._getframe().f_trace_opcodes = True  # Python 3.12 reports no bytecodes unless this precedes `settrace`
         threading.settrace(self._trace)
         sys.settrace(self._trace)
 
@@ -105,6 +104,6 @@ class Bytecodes:
                 self.total += 1
                 self._counts[function] += 1
 
-        frame.f_trace = step  # Python 3.13 ignores the next line unless the frame is already traced
+        frame.f_trace = step  # Python ignores the next line unless the frame is already traced
         frame.f_trace_opcodes = True
         return step

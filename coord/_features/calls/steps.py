@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Literal, Protocol, TypeVar
+from typing import Any, Literal, Protocol
 
 from coord._client.loop import Loop
 from coord._client.proposals import EXPIRED, WITHDRAWN, Maker, Proposal
@@ -30,9 +30,6 @@ class ResponseWaiter(Protocol):
     answer: Any
 
     def done(self, answer: Any) -> None: ...
-
-
-W = TypeVar("W", bound=ResponseWaiter)
 
 
 @dataclass(slots=True, eq=False, repr=False)

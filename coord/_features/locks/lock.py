@@ -31,7 +31,7 @@ from coord._features.callables import Decorated, Name
 from coord._features.calls.caller import Caller, HasCaller, caller_of
 from coord._features.calls.inline_caller import send_acquire
 from coord._features.calls.recall import facts_in_use
-from coord._features.calls.steps import Steps, W, WaitStep, run
+from coord._features.calls.steps import ResponseWaiter, Steps, WaitStep, run
 from coord._features.locks import blocks, closing, reentry
 from coord._features.locks.app_transactions import APP_TRANSACTIONS, AppTransactions
 from coord._features.locks.hold import Hold as Hold
@@ -596,7 +596,7 @@ class Acquisition:
         state_of(self.entry.hold).user = self._user
         self.entry.retained.own()
 
-    def steps(
+    def steps[W: ResponseWaiter](
         self, new_waiter: Callable[[Loop], W], is_nested: Callable[[], bool] | None = None
     ) -> Generator[WaitStep[W] | Callable[[], Any], Any]:
         """Yield the actions to perform, and receive their results.
@@ -669,7 +669,7 @@ class Acquisition:
             if self.hold is None:
                 lock._free(hold)
 
-    def _new_attempt(self, loop: Loop, new_waiter: Callable[[Loop], W]) -> tuple[Hold, W]:
+    def _new_attempt[W: ResponseWaiter](self, loop: Loop, new_waiter: Callable[[Loop], W]) -> tuple[Hold, W]:
         """Occupy the handle with a new hold, which either comes from the cache or is ready to be requested."""
         lock = self._lock
         while True:
@@ -694,7 +694,7 @@ class Acquisition:
             raise lock._caller.view.no_answer(True, 0.0)
         return hold, waiter
 
-    def _await_answer(
+    def _await_answer[W: ResponseWaiter](
         self, loop: Loop, hold: Hold, waiter: W, deadline: float, is_nested: Callable[[], bool] | None
     ) -> Generator[Any, Any, bool]:
         """Wait until the request is granted, denied or refused. Return False on timeout."""

@@ -1,7 +1,6 @@
-"""A stale `Task.cancelling()` count does not turn a lost lock into CancelledError.
+"""A lost lock raises its own error, also after a `TaskGroup` has failed, and no other cancellation is swallowed.
 
-A `TaskGroup` whose child has failed can leave such a count behind. The tests also check that no real cancellation is
-swallowed.
+The loss is recognized by the count in `Task.cancelling()`, which a `TaskGroup` and `asyncio.timeout` change too.
 """
 
 import asyncio
@@ -10,10 +9,8 @@ from contextlib import contextmanager, suppress
 import pytest
 
 import coord
-from coord._logs import logs
 from coord._platform.event_loops import Interruption
 from real.aio.support import lose_session, one, run
-from support.waiting import MAX_WAIT
 
 
 async def fail_in_group():
@@ -120,7 +117,7 @@ async def play(work, *steps, gap=0):
 
 
 @pytest.mark.parametrize("body", BODIES + HANDLERS)
-def test_a_stale_count_is_ignored(body):
+def test_a_failed_group_does_not_hide_a_loss(body):
     block = Block()
     for failure in ["never", "before"] + ["inside"] * (body in BODIES):
         run(play(block.run(body, failure), lambda task: block.lose()))
@@ -144,20 +141,11 @@ def test_the_application_cancels_around_a_loss(body, failure):
             assert (await play(block.run(body, failure), cancel, lose, gap=gap)).cancelled()
             assert (await play(block.run(body, failure), lose, cancel, gap=gap)).cancelled() == accepted[-1]
             task = await play(block.run(body, failure), expire, lose, gap=gap)
-            # A stale count also misleads `asyncio.timeout`, which then passes its CancelledError on.
-            assert task.cancelled() or isinstance(task.exception(), TimeoutError)
+            assert isinstance(task.exception(), TimeoutError)
 
     block = Block()
     accepted = []
     run(main())
-
-
-@pytest.mark.parametrize("body", HANDLERS)
-def test_an_ambiguous_count_does_not_end_a_task_silently(body, caplog):
-    block = Block()
-    run(play(block.run(body, "inside"), lambda task: block.lose()))
-    logs.flush(MAX_WAIT)
-    assert block.is_lost or "Run each group in its own task" in caplog.text
 
 
 def test_a_cancellation_of_the_running_task_is_kept():

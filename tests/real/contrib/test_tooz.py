@@ -9,8 +9,6 @@ import sys
 from support.checkout import search_path
 from support.waiting import LONG_WAIT
 
-pytestmark = []
-
 
 def test_driver_scenarios() -> None:
     # In a subprocess, because tooz imports eventlet, which then warns at every fork.

@@ -233,10 +233,6 @@ sys.stdin.read()
 """
 
 
-def refuse(*arguments: Any, **keywords: Any) -> None:
-    raise RuntimeError("not at interpreter shutdown")
-
-
 class TestLeaving:
     """Host "c" joins and leaves a group of "a" and "b", which these tests share."""
 

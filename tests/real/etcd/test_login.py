@@ -50,7 +50,7 @@ except coord.ConfigurationError as error:
 
 
 def test_the_error_names_urllib3_if_it_is_not_installed(tmp_path):
-    assert "pip install 'urllib3>=2.2'" in output(WITHOUT, tmp_path)
+    assert "pip install 'urllib3>=2.8.1'" in output(WITHOUT, tmp_path)
 
 
 def etcd_with_tls(cert, key):

@@ -17,7 +17,6 @@ import threading
 import types
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from concurrent.futures import TimeoutError as FutureTimeout
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any
@@ -649,7 +648,7 @@ def test_writing_in_memory_keeps_other_threads_out() -> None:
             assert nothing is None
             newer = pool.submit(guard.accept, "r", 9)
             assert pool.submit(guard.accept, "s", 1).result(MAX_WAIT), "the token of another resource was refused"
-            with pytest.raises(FutureTimeout):
+            with pytest.raises(TimeoutError):
                 newer.result(0.05)
             assert guard.newest("r") == 7
         assert newer.result(MAX_WAIT)
@@ -723,7 +722,7 @@ def test_the_lock_is_waited_for(tmp_path: Path) -> None:
     with ThreadPoolExecutor(1) as pool, closing(sqlite3.connect(path, isolation_level=None)) as other:
         other.execute("BEGIN IMMEDIATE")
         waiting = pool.submit(guard.accept, "r", 9)
-        with pytest.raises(FutureTimeout):
+        with pytest.raises(TimeoutError):
             waiting.result(0.1)
         other.execute("COMMIT")
         assert waiting.result(MAX_WAIT)

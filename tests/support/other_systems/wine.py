@@ -28,7 +28,7 @@ _PACKAGES = [
     "psycopg[binary]",
 ]
 # The compiled part of pydantic 2 does not load under Wine 8.
-_PACKAGES += ["fastapi==0.115.12", "starlette==0.46.2", "pydantic==1.10.22"]
+_PACKAGES += ["fastapi==0.115.12", "starlette==0.46.2", "pydantic==1.10.27"]
 #: pip evaluates environment markers for the system that it runs on, so it would not download these.
 _WINDOWS_ONLY = ["colorama", "tzdata", "pip"]
 #: The tests of the platform layer, and the conformance suite on every entry point that needs no other server.
@@ -49,7 +49,6 @@ def main():
         _wine("winecfg", "-v", "win10").check_returncode()
         _install_checkout()
         runs = [sys.argv[1:]] if sys.argv[1:] else _DEFAULT_RUNS
-        os.environ["PYTHONUTF8"] = "1"  # as in tox.ini
         return max(_wine(_PYTHON / "Scripts" / "pytest.exe", *arguments).returncode for arguments in runs)
     finally:
         subprocess.run(["wineserver", "--kill"], check=False)  # only the server of this prefix

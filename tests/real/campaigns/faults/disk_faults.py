@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shutil
-from concurrent.futures import TimeoutError as FutureTimeout
 from typing import Any
 
 import coord
@@ -187,7 +186,7 @@ def blocked_log(harness: Harness) -> None:
         harness.progress(others)
         try:
             harness[leader].ask("entry", key="k/0/0", linearizable=True, timeout=20.0).result(3.0)
-        except FutureTimeout as error:
+        except TimeoutError as error:
             raise AssertionError(f"{leader} hangs while its log handler is blocked") from error
 
 

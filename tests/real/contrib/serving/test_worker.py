@@ -108,10 +108,7 @@ coord.cli.jobs.worker._THREAD_WARNING_SECONDS = coord.cli.jobs.worker._EXIT_SECO
 atexit.register(say, "flushed")
 
 def tick():
-    try:
-        threading.Timer(0.3, tick).start()
-    except RuntimeError:  # some versions of Python start no thread during the exit
-        threading.Event().wait()
+    threading.Timer(0.3, tick).start()
 
 tick()
 here.on_leader(lambda leadership: os.kill(os.getpid(), signal.SIGTERM))

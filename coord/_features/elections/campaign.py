@@ -27,12 +27,11 @@ from coord._client.lease import JEOPARDY, Lease
 from coord._client.lease import SUSPENDED as LEASE_SUSPENDED
 from coord._client.lock_request import GRANTED, HELD, OVER, WAITING, LockRequest
 from coord._client.loop import Loop
-from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.commands import PRIORITY_MAX
 from coord._features.elections.leadership import SUSPENDED, Leadership, calls_of, may_work
 from coord._features.elections.stuck import StuckWork
 from coord._features.elections.term import Cause, Event, State, Term, wait_until
-from coord._features.locks.hold_state import request_of, state_of
+from coord._features.locks.hold_state import CALLS_SECONDS, request_of, state_of
 from coord._features.running.seen import next_moment
 from coord._logs.logs import Log
 from coord._platform.green_threads import is_gevent_patched
@@ -45,8 +44,6 @@ _log = Log("coord.locks")
 
 #: Seconds that a campaign waits after a rejection, such as a full queue.
 _REFUSED_SECONDS = 1.0
-#: Seconds between checks whether the `leader_only` calls of a term have returned.
-_CALLS_SECONDS = 0.05
 #: Seconds between two checks whether a former leader must give up its place at the head of the queue.
 _BOOST_SECONDS = 1.0
 #: Stands for the body of `run` or `lead` in `Term.tasks`.
@@ -122,7 +119,7 @@ class Campaign:
         self.is_wanted = False
         self.has_requested = False
         self.term: Term | None = None
-        #: The latest lost term, which may keep the lock for its `leader_only` calls. See `_release_lost_lock`.
+        #: The latest lost term, which may keep the lock for its `leader_only` calls. See `HoldState.lapse`.
         self.lost_term: Term | None = None
         #: The `next_moment` at which a term last left LEADING.
         self.term_ended_at = -math.inf
@@ -486,19 +483,8 @@ class Campaign:
             self.term.succeeds_lapse_at = term.lapsed_at
             self._end_boost(self.term, request)
 
-    def _release_lost_lock(self, term: Term, since: float | None = None) -> None:
-        """Give up the lock of a lost term when its `leader_only` calls have ended, or the lock-delay has passed.
-
-        The group applies no lock-delay to a lock that is given up, so a successor would start beside those calls.
-        """
-        loop = term.loop
-        request = request_of(term.leadership)
-        since = loop.clock() if since is None else since
-        is_delayed = loop.clock() < since + request.delay / NANOSECONDS
-        if is_delayed and request.state == HELD and calls_of(term.leadership):
-            loop.later(_CALLS_SECONDS, partial(self.run_locked, self._release_lost_lock, term, since))
-        else:
-            loop.local.requests.lapse(request)
+    def _release_lost_lock(self, term: Term) -> None:
+        state_of(term.leadership).lapse(calls_of(term.leadership))
 
     def _end_boost(self, term: Term, former: LockRequest) -> None:
         """Queue again with the ordinary priority, if the `former` hold has not passed to the request of `term`."""
@@ -511,7 +497,7 @@ class Campaign:
 
     def _check_calls(self, term: Term) -> None:
         if term.state is State.DRAINING and calls_of(term.leadership) and self._owner.awaits_calls(term):
-            term.loop.later(_CALLS_SECONDS, partial(self.run_locked, self._check_calls, term))
+            term.loop.later(CALLS_SECONDS, partial(self.run_locked, self._check_calls, term))
         elif term.apply(Event.CALLS_ENDED):
             self._owner.on_work_ended(term)
             done = partial(self.run_locked, self._on_released, term)

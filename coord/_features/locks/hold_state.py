@@ -9,15 +9,17 @@ from __future__ import annotations
 import math
 import os
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sized
+from concurrent.futures import Future
 from contextlib import suppress
 from enum import Enum
 from functools import partial
 from typing import Any, Protocol
 
 from coord._client.lease import LAPSED, REVOKED, TTL, HoldLease, Lease
-from coord._client.lock_request import OVER, LockRequest
+from coord._client.lock_request import HELD, OVER, LockRequest
 from coord._client.loop import Loop
+from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._features.calls.caller import Caller
 from coord._features.running.consequences import BLOCK, Seen
 from coord._features.running.seen import HoldLosses, next_moment
@@ -49,6 +51,8 @@ _UNHEALTHY = "the health check failed or session.beat() was missed, so its sessi
 _OVERDUE = "its lease was invalid for half of the lock-delay, so its work had to stop"
 #: The maximum duration of a TTL timer, in seconds. Timers cannot be cancelled, and keep a released hold in memory.
 _TIMER_SECONDS = 5.0
+#: Seconds between two checks of whether the calls that keep a lock have ended.
+CALLS_SECONDS = 0.05
 
 
 class Phase(Enum):
@@ -91,8 +95,10 @@ class HoldState:
     _timer_due = math.inf
     #: `stopping` was set by `ask_to_stop`, so the hold is not overdue.
     _was_asked_to_stop = False
-    #: Only `release_after_calls` may release the lock.
+    #: Only `release_after_calls` or `lapse` may release the lock.
     _is_left_to_calls = False
+    #: The executor calls that a cancellation has left running under this hold. Some may have ended since.
+    left_calls: tuple[Future[Any], ...] = ()
 
     def __init__(
         self,
@@ -304,7 +310,8 @@ class HoldState:
         """Lose an overdue hold whose work has stopped. That work is unfinished, even if the lease has recovered."""
         if self.stopping.is_set and not self._was_asked_to_stop and not self._end and self._pid == os.getpid():
             self.lose(LAPSED, _OVERDUE)
-            self.loop.post(partial(self.loop.local.requests.lapse, self.request))
+            self._is_left_to_calls = bool(self.left_calls)
+            self.loop.post(self.lapse)
 
     def lose_if_cut_short(self) -> None:
         """Lose an overdue hold whose work has ended, if that work may have reacted to `stopping`."""
@@ -354,6 +361,19 @@ class HoldState:
     def renew(self, ttl: float, done: Callable[[Any], None]) -> None:
         self.loop.local.requests.renew(self.request, ttl, self.loop.clock(), done)
         self._set_timer()
+
+    def lapse(self, other_calls: Sized = (), since: float | None = None) -> None:
+        """Give up a lost lock when its executor calls and `other_calls` have ended, or the lock-delay has passed.
+
+        The group applies no lock-delay to a lock that is given up, so a successor would start beside those calls.
+        """
+        loop, request = self.loop, self.request
+        since = loop.clock() if since is None else since
+        is_delayed = loop.clock() < since + request.delay / NANOSECONDS
+        if is_delayed and request.state == HELD and (other_calls or not all(call.done() for call in self.left_calls)):
+            loop.later(CALLS_SECONDS, partial(self.lapse, other_calls, since))
+        else:
+            loop.local.requests.lapse(request)
 
     def _on_lost(self, request: LockRequest, reason: str) -> None:
         self.lose(reason)

@@ -15,10 +15,7 @@ from typing import Any
 
 from coord._features.calls.caller import CallerVar
 from coord._features.locks.hold import Hold
-from coord._features.locks.hold_state import HoldState, state_of
-
-#: Seconds between two checks of the hold during a wait for its calls.
-_POLL_SECONDS = 0.05
+from coord._features.locks.hold_state import CALLS_SECONDS, HoldState, state_of
 
 #: The call that each thread is running.
 _running: dict[int, ExecutorCall] = {}
@@ -68,6 +65,7 @@ class LeftCalls:
     def add(self, call: ExecutorCall) -> None:
         if not self._is_closed:
             self.calls[call] = None
+            self.hold.left_calls = (*(each for each in self.hold.left_calls if not each.done()), call.future)
             call.future.add_done_callback(partial(self.discard, call))
             if self not in call.owners:  # `exempt_this_thread` has just run
                 self.discard(call)
@@ -101,7 +99,7 @@ class LeftCalls:
     def wait(self) -> None:
         """Block until the calls or the hold have ended."""
         while self.keeps_hold:
-            futures.wait([call.future for call in self.calls.copy()], _POLL_SECONDS)
+            futures.wait([call.future for call in self.calls.copy()], CALLS_SECONDS)
 
     @contextmanager
     def awaited(self) -> Iterator[None]:

@@ -10,10 +10,12 @@ from contextlib import asynccontextmanager, suppress
 import pytest
 
 import coord
+from coord._client.lease import SUSPENDED
 from coord._client.stop_state import StopPhase
 from coord._features.calls.caller import caller_of
 from coord._features.jobs import operations
 from coord._features.jobs.store import CoordinatorStore
+from coord._features.locks.hold_state import request_of, state_of
 from coord._records.names import election_lock, job_lock
 from real.aio.support import lose_session, one, run, soon
 from support.waiting import MAX_WAIT
@@ -190,6 +192,42 @@ def test_a_lost_lease_ends_the_hold(kind):
             with suppress(coord.LockLost, coord.LeadershipLost):
                 await task
             await here.stop(2 * MAX_WAIT)  # does not wait for the thread
+
+    run(main())
+
+
+def let_lease_run_out(hold):
+    """Signal the holder as an outage does, although its session survives. The group then applies no lock-delay."""
+    state = state_of(hold)
+
+    def signal():
+        if state.is_plain_lock:
+            state.request.on_overdue()
+        else:
+            for watcher in list(state.loop.engine.own.watchers):
+                watcher(state.lease, SUSPENDED)
+
+    state.loop.call(signal, MAX_WAIT)
+
+
+# Jobs are omitted, because they keep a recovered hold until the thread has returned and the failure is recorded.
+@pytest.mark.parametrize("kind", [kind for kind in CALLS + BACKGROUND if kind not in ("once", "schedule")])
+@pytest.mark.parametrize("end", ["thread", "lock-delay"])
+def test_a_lock_that_is_given_up_after_an_outage_waits_for_the_thread_or_the_lock_delay(kind, end):
+    async def main():
+        async with stepping() as (here, step):
+            delay = 0.5 if end == "lock-delay" else 60
+            task = asyncio.create_task(start(here, kind, step.work, lock_delay=delay))
+            await soon(step.started.is_set)
+            await here.call(let_lease_run_out, step.hold)
+            await soon(lambda: step.is_cancelled and state_of(step.hold).was_lost)
+            if end == "thread":
+                await asyncio.sleep(0.2)  # leaves time for a wrong release
+                assert request_of(step.hold).is_in_use
+                step.may_end.set()
+            await soon(lambda: not request_of(step.hold).is_in_use)
+            with suppress(coord.LockLost, coord.LeadershipLost):
+                await task
 
     run(main())
 

@@ -220,10 +220,6 @@ class Running(ExitStack):
         )
         return self.output()[offset:]
 
-    def check_start_fails(self):
-        until(lambda: self.process.poll() is not None, "the program exits", LONG_WAIT, 0.1)
-        assert "coord.Unavailable" in self.output()
-
     def _trigger(self):
         command = ["coord", "job", "run", self._program.job, "--again", "--timeout", "30"]
         command += ["--endpoints", self._endpoint, "--group", self.name]

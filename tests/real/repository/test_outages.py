@@ -23,9 +23,6 @@ from support.postgres_fixtures import postgres_template  # noqa: F401
 OUTAGE = 70
 #: Longer than the timeouts of `start()` and of gunicorn.
 BOOT_OUTAGE = 35
-#: These programs exit if PostgreSQL is down at boot, because the lock of their migration does not retry the start.
-#: See "Starting on first use" in processes.md.
-NEED_A_RESTART = ("fastapi",)
 
 
 @pytest.fixture
@@ -66,9 +63,9 @@ class Programs(ExitStack):
         for name in names:
             self._running[name] = self.enter_context(Running(name, PROGRAMS[name], self._store))
 
-    def check(self, fault, function, names=PROGRAMS):
+    def check(self, fault, function):
         with ThreadPoolExecutor(len(PROGRAMS)) as pool:
-            results = {name: pool.submit(function, self._running[name]) for name in names if name in self._running}
+            results = {name: pool.submit(function, self._running[name]) for name in self._running}
         for name, result in results.items():
             print(f"| {name} | {fault} | {result.exception() or 'passed'} |")
             if result.exception():
@@ -96,10 +93,7 @@ def test_every_program_resumes(store):
         programs.start()
         programs.check("warning at boot", await_warning)
         time.sleep(BOOT_OUTAGE)
-        failing = NEED_A_RESTART if isinstance(store, Database) else ()
-        programs.check("expected exit at boot", Running.check_start_fails, failing)
         store.start()
-        programs.start(failing)
         programs.check("boot", Running.check_works)
         store.stop()
         time.sleep(OUTAGE)

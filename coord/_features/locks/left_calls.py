@@ -13,9 +13,10 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any
 
+from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._features.calls.caller import CallerVar
 from coord._features.locks.hold import Hold
-from coord._features.locks.hold_state import CALLS_SECONDS, HoldState, state_of
+from coord._features.locks.hold_state import CALLS_SECONDS, HoldState, Phase, state_of
 
 #: The call that each thread is running.
 _running: dict[int, ExecutorCall] = {}
@@ -53,7 +54,7 @@ class ExecutorCall:
 
 
 class LeftCalls:
-    """The calls that one block or function has left running. Any thread may use it, and only `wait` blocks."""
+    """The calls that one block or function has left running. Any thread may use it, and only the waits block."""
 
     def __init__(self, hold: HoldState) -> None:
         self.hold = hold
@@ -100,6 +101,12 @@ class LeftCalls:
         """Block until the calls or the hold have ended."""
         while self.keeps_hold:
             futures.wait([call.future for call in self.calls.copy()], CALLS_SECONDS)
+
+    def wait_after_loss(self) -> None:
+        """If the hold is lost, block until the calls have ended, but for at most the lock-delay."""
+        if self.calls and self.hold.phase is Phase.LOST:
+            futures.wait([call.future for call in self.calls.copy()], self.hold.request.delay / NANOSECONDS)
+            self.hold.left_calls = ()  # or `HoldState.lapse` would wait for another lock-delay
 
     @contextmanager
     def awaited(self) -> Iterator[None]:

@@ -11,7 +11,7 @@ thread then takes one of three paths:
 
     _cancel_request   The lock has not been granted, so the request is withdrawn.
     step_down         The lock is held. It is released when the tasks and the `leader_only` calls have ended.
-    _lose_term        The lease or the hold has ended. After the tasks, `_release_lost_lock` frees any remaining hold.
+    _lose_term        The lease or the hold has ended. After the tasks, `HoldState.lapse` frees any remaining hold.
 """
 
 from __future__ import annotations
@@ -467,7 +467,7 @@ class Campaign:
         if term.lapsed_at is not None and request.state == HELD and self.is_active and not term.has_failed:
             self._queue_first(term, request)
         else:
-            self._release_lost_lock(term)
+            state_of(term.leadership).lapse(calls_of(term.leadership))
             self._log_and_forget(term)
 
     def _queue_first(self, term: Term, request: LockRequest) -> None:
@@ -478,13 +478,10 @@ class Campaign:
         unavailable, or only this process was partitioned, is unknown until the grant. See `_on_outage_checked`.
         """
         self._log_and_forget(term, boost=1)
-        self._release_lost_lock(term)
+        state_of(term.leadership).lapse(calls_of(term.leadership))
         if self.term is not None:
             self.term.succeeds_lapse_at = term.lapsed_at
             self._end_boost(self.term, request)
-
-    def _release_lost_lock(self, term: Term) -> None:
-        state_of(term.leadership).lapse(calls_of(term.leadership))
 
     def _end_boost(self, term: Term, former: LockRequest) -> None:
         """Queue again with the ordinary priority, if the `former` hold has not passed to the request of `term`."""

@@ -310,7 +310,7 @@ class HoldState:
         """Lose an overdue hold whose work has stopped. That work is unfinished, even if the lease has recovered."""
         if self.stopping.is_set and not self._was_asked_to_stop and not self._end and self._pid == os.getpid():
             self.lose(LAPSED, _OVERDUE)
-            self._is_left_to_calls = bool(self.left_calls)
+            self._is_left_to_calls = True
             self.loop.post(self.lapse)
 
     def lose_if_cut_short(self) -> None:

@@ -13,6 +13,8 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any
 
+from coord._client.lock_request import HELD
+from coord._client.stop_state import StopPhase
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._features.calls.caller import CallerVar
 from coord._features.locks.hold import Hold
@@ -104,9 +106,15 @@ class LeftCalls:
 
     def wait_after_loss(self) -> None:
         """If the hold is lost, block until the calls have ended, but for at most the lock-delay."""
-        if self.calls and self.hold.phase is Phase.LOST:
-            futures.wait([call.future for call in self.calls.copy()], self.hold.request.delay / NANOSECONDS)
-            self.hold.left_calls = ()  # or `HoldState.lapse` would wait for another lock-delay
+        hold = self.hold
+        if not self.calls or hold.phase is not Phase.LOST:
+            return
+        deadline = hold.loop.clock() + hold.request.delay / NANOSECONDS
+        while self.calls and hold.loop.clock() < deadline:
+            if hold.loop.stop_state.phase is not StopPhase.RUNNING and hold.request.state != HELD:
+                break  # the lock is gone and no term follows, so the wait would protect nothing
+            futures.wait([call.future for call in self.calls.copy()], CALLS_SECONDS)
+        hold.left_calls = ()  # or `HoldState.lapse` would wait for another lock-delay
 
     @contextmanager
     def awaited(self) -> Iterator[None]:
@@ -136,7 +144,11 @@ def release_late(hold: Hold, left: LeftCalls) -> bool:
     Call this before the block is unregistered, because a stop may close the session from then on.
     """
     state = state_of(hold)
-    if not left.calls or not state.leave_to_calls():
+    if not left.calls:
+        return False
+    state.lose_if_overdue()
+    if not state.leave_to_calls():
+        delay_stop_if_lost(hold, left)
         return False
     late_holds = LATE_HOLDS.get(state.caller)
     late_holds.add(hold)
@@ -147,6 +159,14 @@ def release_late(hold: Hold, left: LeftCalls) -> bool:
 
     left.then(release)
     return True
+
+
+def delay_stop_if_lost(hold: Hold, left: LeftCalls) -> None:
+    """Make a stop wait while a lost hold keeps its lock for the calls in `left`, because a stop would release it."""
+    if left.calls and left.hold.phase is Phase.LOST:
+        late_holds = LATE_HOLDS.get(left.hold.caller)
+        late_holds.add(hold)
+        left.then(partial(late_holds.discard, hold))
 
 
 def exempt_this_thread(is_ending: Callable[[HoldState], bool]) -> None:

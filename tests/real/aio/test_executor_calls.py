@@ -250,6 +250,82 @@ def test_a_candidate_that_has_lost_its_session_campaigns_again_after_the_thread_
     run(main())
 
 
+@pytest.mark.parametrize("kind", ["block", "lead", "on_elected"])
+def test_a_stop_waits_while_a_lost_lock_is_kept_for_the_thread(kind):
+    async def main():
+        async with stepping() as (here, step):
+            task = asyncio.create_task(start(here, kind, step.work, lock_delay=60))
+            await soon(step.started.is_set)
+            await here.call(let_lease_run_out, step.hold)
+            await soon(lambda: step.is_cancelled)
+            await asyncio.gather(task, return_exceptions=True)
+            stop = asyncio.create_task(here.stop(4 * MAX_WAIT))
+            assert not (await asyncio.wait([stop], timeout=0.3))[0]
+            step.may_end.set()
+            await stop
+
+    run(main())
+
+
+def test_a_stop_does_not_wait_for_the_thread_of_a_hook_whose_lock_is_gone():
+    async def main():
+        async with stepping() as (here, step):
+            await start(here, "on_elected", step.work, lock_delay=60)
+            await soon(step.started.is_set)
+            lose_session(here)
+            await soon(lambda: step.is_cancelled)
+            await asyncio.wait_for(here.stop(4 * MAX_WAIT), 30)
+
+    run(main())
+
+
+def test_a_thread_that_resigns_after_a_loss_does_not_wait_for_itself():
+    async def main():
+        def resign():
+            step()
+            election.sync.resign()
+            resigned.set()
+
+        async def work(leadership):
+            step.hold = leadership
+            await asyncio.to_thread(resign)
+
+        async with stepping() as (here, step):
+            election = here.election("mail", lock_delay=60, stop_timeout=4 * MAX_WAIT)
+            election.on_elected(work)
+            election.volunteer()
+            await soon(step.started.is_set)
+            await here.call(let_lease_run_out, step.hold)
+            await soon(lambda: state_of(step.hold).left_calls)
+            await asyncio.sleep(0.1)  # lets the hook start its wait
+            step.may_end.set()
+            assert await here.call(resigned.wait, 30)
+
+    resigned = threading.Event()
+    run(main())
+
+
+def test_several_locks_are_all_kept_for_the_thread_after_an_outage():
+    async def main():
+        async def work():
+            async with here.locks("a", "b", "c") as granted:
+                holds.extend(granted.values())
+                await step.work(holds[0])
+
+        holds = []
+        async with stepping() as (here, step):
+            task = asyncio.create_task(work())
+            await soon(step.started.is_set)
+            state_of(holds[0]).loop.call(lambda: [request_of(hold).on_overdue() for hold in holds], MAX_WAIT)
+            with pytest.raises(coord.LockLost):
+                await task
+            assert [await stays_held(here, name) for name in "abc"] == [True] * 3
+            step.may_end.set()
+            await soon(lambda: not any(holders(here, name) for name in "abc"))
+
+    run(main())
+
+
 def test_the_time_limit_ends_a_job_that_waits_for_its_thread():
     async def main():
         async with stepping() as (here, step):

@@ -50,6 +50,8 @@ class Outage:
     fenced: bool = False
     members: int = 1
     seed: int = 0
+    #: The group confirmed the release of the other lock, so its block raised nothing from which to notice a loss.
+    was_block_covered: bool = False
 
     @classmethod
     def random(cls, seed):
@@ -95,8 +97,10 @@ class Outage:
 
     def _work(self, site, here):
         if self.kind == "holds another lock":
-            with suppress(coord.CoordError), here.lock("other"):
-                site.group.run(self.run_seconds)
+            with suppress(coord.CoordError):
+                with here.lock("other"):
+                    site.group.run(self.run_seconds)
+                self.was_block_covered = True
         elif self.kind == "waits for a lock":
             site.group.run(2)
             with suppress(coord.LockLost):
@@ -134,7 +138,7 @@ class Outage:
             assert counts, f"the survivor's attempt does not count: {attempts}. {self}"
             assert all(run.began >= first.ended for run in later), f"runs overlap: {runs}. {self}"
             assert self.kind == "fails" or all(run.due > NOON for run in later), f"repeated: {runs}. {self}"
-        elif is_lost:
+        elif is_lost and not self.was_block_covered:
             assert not counts, f"the attempt must not count: {attempts}. {self}"
         if attempts[0].state != "done" or self.period < RETURN_SECONDS:
             assert later, f"the schedule is stuck: {attempts}. {self}"

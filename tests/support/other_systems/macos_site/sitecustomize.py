@@ -2,6 +2,7 @@
 
 import _signal
 import _socket
+import ctypes.util  # noqa: F401 - on macOS, its import loads functions of that system
 import fcntl
 import os
 import resource
@@ -26,6 +27,7 @@ _LINUX_ONLY = {
 for _module, _names in _LINUX_ONLY.items():
     for _name in _names.split():
         vars(_module).pop(_name, None)
+os.process_cpu_count = os.cpu_count  # as on every system without sched_getaffinity
 
 sysconfig.get_config_vars()  # it finds its data by the real platform
 sys.platform = "darwin"

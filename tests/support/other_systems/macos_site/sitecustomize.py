@@ -2,8 +2,8 @@
 
 import _signal
 import _socket
-import ctypes.util  # noqa: F401 - on macOS, its import loads functions of that system
 import fcntl
+import importlib
 import os
 import resource
 import select
@@ -30,6 +30,8 @@ for _module, _names in _LINUX_ONLY.items():
 os.process_cpu_count = os.cpu_count  # as on every system without sched_getaffinity
 
 sysconfig.get_config_vars()  # it finds its data by the real platform
+# On macOS, this import loads functions of that system. It also imports tempfile, which must not see the removed names.
+importlib.import_module("ctypes.util")
 sys.platform = "darwin"
 # urllib imports this module on macOS.
 sys.modules["_scproxy"] = types.SimpleNamespace(

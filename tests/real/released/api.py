@@ -40,8 +40,7 @@ from support.waiting import LONG_WAIT, MAX_WAIT
 
 RECORD = Path(__file__).resolve().parent / "stored/api.json"
 #: The recorded names that have been removed since. Each needs an upgrade step in the changelog.
-REMOVED = ["coord.SessionExpired", "coord.contrib.asgi.lifespan", "coord.contrib.asgi.with_lifespan"]
-REMOVED += ["coord.Hold.__init__: parameter before_release"]  # only coord creates holds
+REMOVED = []
 #: The reference shows each public name of these packages with its package.
 PACKAGES = ["coord", "coord.aio", "coord.testing"]
 MODULES = [

@@ -232,11 +232,11 @@ def test_a_lock_that_is_given_up_after_an_outage_waits_for_the_thread_or_the_loc
     run(main())
 
 
-@pytest.mark.parametrize("kind", ["on_elected", "shards"])
-def test_a_candidate_that_has_lost_its_session_campaigns_again_after_the_thread_of_its_hook(kind):
+@pytest.mark.parametrize("kind", ["on_elected", "shards", "run"])
+def test_a_candidate_that_has_lost_its_session_campaigns_again_after_the_thread_of_its_work(kind):
     async def main():
         async with stepping() as (here, step):
-            await start(here, kind, step.work, lock_delay=60)
+            task = asyncio.create_task(start(here, kind, step.work, lock_delay=60))
             await soon(step.started.is_set)
             view, name = here.sync._caller.view, request_of(step.hold).name
             lose_session(here)
@@ -246,6 +246,8 @@ def test_a_candidate_that_has_lost_its_session_campaigns_again_after_the_thread_
             assert not (await here.call(view.lock, name)).queue
             step.may_end.set()
             await soon(lambda: view.lock(name).queue)
+            task.cancel()
+            await asyncio.wait([task])
 
     run(main())
 

@@ -13,7 +13,7 @@ RELEASE_0_10 = "ee65228b"
 #: The release before the changelog's first section, to which users must be able to roll back.
 PREVIOUS = RELEASE_0_10
 #: The newest protocol version of each release.
-RELEASES = {RELEASE_0_10: 6, "4aff19cb": 6}
+RELEASES = {RELEASE_0_10: 6, "0985d0b2": 6}
 
 
 def unpack(commit: str, parent: Path) -> Path:

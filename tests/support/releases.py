@@ -11,9 +11,9 @@ from support.checkout import ROOT
 
 RELEASE_0_10 = "ee65228b"
 #: The release before the changelog's first section, to which users must be able to roll back.
-PREVIOUS = RELEASE_0_10
+PREVIOUS = "f31f8bb3"
 #: The newest protocol version of each release.
-RELEASES = {RELEASE_0_10: 6, "0985d0b2": 6}
+RELEASES = {PREVIOUS: 6}
 
 
 def unpack(commit: str, parent: Path) -> Path:

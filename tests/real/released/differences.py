@@ -16,23 +16,4 @@ class Difference(NamedTuple):
     upgrade_step: str = ""
 
 
-DIFFERENCES: dict[str, Difference] = {
-    "correct_function_of_two_jobs": Difference(
-        "The warning about the order of decorators was false.", {"warnings": []}
-    ),
-    "locked_above_hook": Difference(
-        "The hook ran without its lock.",
-        {"exit_code": 1, "output": ["exiting"], "traceback": True, "warnings": []},
-        "above a route, task, schedule or hook raises `TypeError`",
-    ),
-    "name_template": Difference(
-        "All calls shared one name.",
-        {"exit_code": 1, "output": ["exiting"], "traceback": True, "warnings": []},
-        "A name template such as",
-    ),
-    "update_in_place": Difference(
-        "The update replaced the list by None.",
-        {"exit_code": 1, "output": ["['main']", "exiting"], "traceback": True, "warnings": []},
-        "`update` raises `TypeError` if its function changes a list or dict in place",
-    ),
-}
+DIFFERENCES: dict[str, Difference] = {}

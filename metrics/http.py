@@ -7,7 +7,8 @@
     /elected/NAME   200 if a process of this host leads the election NAME, for load balancers
     /               the dashboard without actions; its data is in /report.json, /jobs.json and /job.json
 
-There is no login, so the endpoints show only the type of an application's exception, and no config keys.
+There is no login, so the endpoints show only the type of an application's exception, and no config keys. The built-in
+server shows the dashboard only to peers on loopback, because lock names and job keys often come from requests.
 
 A failed check returns 503 with the reason. Mount the endpoints as an app in an existing server (`wsgi`, `asgi`), or let
 the node start a small built-in server with `coord.Node(..., metrics=9464)`.
@@ -17,6 +18,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import ipaddress
 import logging
 import os
 import socket
@@ -127,6 +129,8 @@ _CHECKS: dict[str, Callable[[Health], str]] = {
     "/leader": lambda health: health.leads(),
 }
 _ELECTED = "/elected/"
+#: With `_ELECTED`, the paths that the built-in server offers to other machines.
+_OPEN_PATHS = ("/metrics", *_CHECKS)
 
 
 def _answer(health: Health, environ: dict[str, Any]) -> Response:
@@ -148,6 +152,21 @@ def _answer(health: Health, environ: dict[str, Any]) -> Response:
 
 def _check_response(why_not: str) -> Response:
     return text_response(503, redacted_reason(why_not)) if why_not else text_response(200, "ok")
+
+
+def _refusal(environ: dict[str, Any]) -> Response | None:
+    """Return the built-in server's response if the peer may not read this path, and otherwise None."""
+    path = environ["PATH_INFO"]
+    if path in _OPEN_PATHS or path.startswith(_ELECTED) or ipaddress.ip_address(environ["REMOTE_ADDR"]).is_loopback:
+        return None
+    port = environ["SERVER_PORT"]
+    return text_response(
+        403,
+        "This path is served only on loopback, because it has no login and can show data from your users' requests. "
+        f"Other machines can read {', '.join(_OPEN_PATHS)} and {_ELECTED}NAME. To see the status page, forward the "
+        f"port, as with `ssh -L {port}:127.0.0.1:{port} HOST` or `kubectl port-forward POD {port}`. You can also run "
+        "`coord status` on that machine or in that container, or mount the dashboard behind your application's login.",
+    )
 
 
 class _Metrics:
@@ -223,6 +242,8 @@ class Server(ThreadingMixIn, WSGIServer):
         app = _wsgi(health, registry)
 
         def guarded_app(environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
+            if refusal := _refusal(environ):
+                return send_wsgi(refusal, environ, start_response)
             with guard.lock if environ["PATH_INFO"] == "/metrics" else contextlib.nullcontext():
                 return app(environ, start_response)
 

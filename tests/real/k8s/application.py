@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import random
 import re
+import subprocess
 from datetime import datetime
 from typing import Any, NamedTuple
 
@@ -13,6 +14,11 @@ from real.elastic.pod_history import Hold, Write
 from real.k8s.cluster import Cluster, has_condition, wait
 
 WEB_PORT, _METRICS_PORT = 8000, 9464
+#: The port serves the report only on loopback.
+_READ_REPORT = (
+    "from urllib.request import urlopen;"
+    f"print(urlopen('http://127.0.0.1:{_METRICS_PORT}/report.json', timeout=1).read().decode())"
+)
 
 
 class Pod(NamedTuple):
@@ -55,8 +61,10 @@ class Application:
 
     def report(self, pod: Pod) -> dict[str, Any]:
         """Return the pod's status report, or an empty dict unless it is a member that has a quorum."""
-        status, text = request(pod.ip, _METRICS_PORT, "/report.json", timeout=1)
-        report = json.loads(text) if status == 200 else {}
+        try:
+            report = json.loads(self.kubectl(f"exec --request-timeout=5s {pod.name} -- python -c", _READ_REPORT))
+        except AssertionError, subprocess.TimeoutExpired:  # the pod is starting, or has ended
+            return {}
         return report if report.get("quorum_ok") and report["members"] and not report["problem"] else {}
 
     def voters(self, pod: Pod) -> list[str]:

@@ -23,7 +23,6 @@ from coord._text.remedies import for_tmpdir, sentences
 from coord.metrics.families import FAMILIES, Key
 from coord.metrics.files import MetricsFile, TemporaryMetricsDirectory, is_stale
 from coord.metrics.periodic_writer import PeriodicWriter
-from coord.metrics.previous_siblings import PreviousSiblings
 
 _log = Log("coord.metrics")
 
@@ -52,9 +51,8 @@ class SiblingSource(PeriodicWriter):
         self.read = read
         # Containers with separate ports may share their temporary directory.
         identity = repr((user_id(), socket.gethostname(), address))
-        path = os.path.join(temporary_root(), f"coord-metrics-{hashlib.sha256(identity.encode()).hexdigest()[:16]}")
-        self._directory = TemporaryMetricsDirectory(f"{path}-files")
-        self._previous = PreviousSiblings(path)
+        digest = hashlib.sha256(identity.encode()).hexdigest()[:16]
+        self._directory = TemporaryMetricsDirectory(os.path.join(temporary_root(), f"coord-metrics-{digest}-files"))
         self._file: MetricsFile | None = None
         #: Set while this process does not have the port.
         self.is_waiting = False
@@ -65,7 +63,7 @@ class SiblingSource(PeriodicWriter):
         """Return the metrics of the other processes. The last counts of a dead process stay until they are stale."""
         if not self.runs_here():
             return []
-        found = [Sibling(*content) for content in self._previous.read()]
+        found = []
         with suppress(OSError):  # the thread logs the problem
             for file in self._fresh_files():
                 if content := file.read():
@@ -84,7 +82,6 @@ class SiblingSource(PeriodicWriter):
 
     def _finish(self) -> None:
         """Remove this process's file, and the directory if it is then empty."""
-        self._previous.remove()
         if self._file is not None:
             with suppress(OSError):
                 if self._file.is_at_path():
@@ -106,7 +103,5 @@ class SiblingSource(PeriodicWriter):
         compressed = zlib.compress(msgpack.packb(numbers), 1)
         self._file.write({"group": self.group, "name": self.name, "numbers": compressed, "has_port": has_port})
         os.utime(self._file.path)  # Windows may postpone this until the file is closed
-        self._previous.write((self.group, self.name, numbers), has_port=has_port)
         if not has_port:
-            is_served = any(file.read().get("has_port") for file in self._fresh_files())
-            self.is_served = is_served or self._previous.has_port()
+            self.is_served = any(file.read().get("has_port") for file in self._fresh_files())

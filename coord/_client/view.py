@@ -86,8 +86,8 @@ class LockFacts(NamedTuple):
     unlisted: int = 0
     #: The (session, request) of each holder that caches the lock, and so may be idle.
     cached: Sequence[tuple[int, int]] = ()
-    #: The result of `GroupView.pins`, or None if that needs a separate call, as with a member of 0.10.0.
-    pins: Sequence[tuple[str, int, bool]] | None = None
+    #: The result of `GroupView.pins`.
+    pins: Sequence[tuple[str, int, bool]] = ()
 
     def delays_left(self, shared: bool) -> dict[int, float]:
         """Return the remaining lock-delay in seconds for each free slot that is still delayed.

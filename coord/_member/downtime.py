@@ -104,7 +104,7 @@ def _ends_with(term: int, name: str, log: InitialState | StoppedDirectory) -> bo
     """Return whether the end of the log was written by the leader of `term`, and `name` is the only voter."""
     snapshot, batches = log.snapshot, log.batches
     if log.hard_state.term != term:
-        return False  # a leader has left no record, as one of 0.10.0 does
+        return False  # a leader has left no record, for example on a full disk
     if any(batch.kind == NOOP and batch.count > 1 and batch.term == term for batch in batches):
         return False  # the gap of `repair_tail`
     membership = snapshot.membership if snapshot else None

@@ -69,7 +69,7 @@ def is_held(replica: QueriedState, name: object, session: int, request: int, tok
 def transaction_stem(replica: QueriedState, session: int, group_number: int) -> tuple[str | None, int]:
     """Return the session's transaction ID prefix and the cluster protocol version. Any thread may call this.
 
-    The prefix is None if the session is not open, or while a leader of 0.10.0 keeps the group at a version without
+    The prefix is None if the session is not open, or while a stored group is still at a version without
     transactions. A commit that this version rejects could otherwise succeed later, when it is resent after the raise.
     """
     machine = replica.machine

@@ -40,7 +40,7 @@ _WORK_SECONDS_MAX = 60.0
 #: A start causes these kinds until the workers are up, so they do not count during the first `_WORK_SECONDS`. The other
 #: kinds count immediately, because a job that keeps killing this process may never let it get that old.
 _CAUSED_BY_START = "delayed", "unserved", "no candidate", "overdue"
-#: The metric omits these kinds. Alert rules from 0.10.0 would fire for the notice, as for any kind that they lack.
+#: The metric omits these kinds. `CoordProblem` would fire for the notice, as for any kind that its rule lacks.
 _UNCOUNTED = "stale", "mixed candidates"
 
 

@@ -9,7 +9,6 @@ import pytest
 
 from support.checkout import ROOT
 
-RELEASE_0_10 = "ee65228b"
 #: The release before the changelog's first section, to which users must be able to roll back.
 PREVIOUS = "f31f8bb3"
 #: The newest protocol version of each release.

@@ -49,7 +49,7 @@ class LockClaim(NamedTuple):
     epoch: int = 0
     #: The token of the shared holds that this request joined, or 0.
     joined: int = 0
-    #: The name of an `on_leader` function, or "". It is stored only if set, and releases up to 0.10.0 ignore it.
+    #: The name of an `on_leader` function, or "". It is stored only if set.
     function: str = ""
 
     @property

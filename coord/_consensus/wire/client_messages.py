@@ -216,17 +216,16 @@ class QueryRequest:
     - "job_records" (prefix, selection, after): (whether there are more, rows). One page of a selection from
       `coord._consensus.machine.job_selection`.
     - "count" (prefix): the number of keys with the prefix.
-    - "count_except" ("", prefix): the number of keys without the prefix. Members of 0.10.0 answer UNSUPPORTED.
+    - "count_except" ("", prefix): the number of keys without the prefix.
     - "destination" (): the group's new address if a move is complete, or else "". Sent only to a member whose `Welcome`
       has the setting "handed_over".
     - "lock" (name): (cluster time, whether the group can grant anything yet, permits or 0, holders, queue, delays,
       pins, length of the queue), followed by the (session, request) of each cached hold. At most ROWS_MAX of each.
-      In place of the pins, members of 0.10.0 send a number, and their clients ignore that field. Holders have the
-      fields of `coord._consensus.machine.lock_table.HoldRecord`, those in the queue the fields of `Waiting`, all with
-      b"" as `value` unless that names a `coord` command. Delays are (slot, not before, not before for shared requests,
-      owner).
+      Holders have the fields of `coord._consensus.machine.lock_table.HoldRecord`, those in the queue the fields of
+      `Waiting`, all with b"" as `value` unless that names a `coord` command. Delays are (slot, not before, not before
+      for shared requests, owner).
     - "lock_batch" (names in UTF-8, joined by NAME_SEPARATOR): the answers to "lock" for as many of the first names as
-      fit into a page, but at least one. Members of 0.10.0 answer UNSUPPORTED.
+      fit into a page, but at least one.
     - "locks" (prefix, after): (names, whether there are more). In order, from the first above `after` on.
     - "sessions" (after): a page of `SessionRow`s as JSON, in order, whose ids are above `after`.
     - "leader" (lock): the holder of an election's lock: (owner, token, value, for how long it has held it), or None.

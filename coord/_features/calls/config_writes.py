@@ -160,7 +160,7 @@ def outcome(reply: Any, config: ConfigReader) -> tuple[int, int, int]:
     if to := replies.moved_to(reply):
         raise moved(to)
     if replies.is_too_new(reply):
-        # A resent copy can still succeed if a leader of 0.10.0 raises the version in between.
+        # A resent copy can still succeed if the leader raises the version in between.
         raise CoordError(
             "this write requires all members to run a release that supports it. Finish the upgrade, and check the key "
             "before retrying."

@@ -42,7 +42,7 @@ from coord._client.view import (
 )
 from coord._client.watches import Watch
 from coord._consensus.machine.cluster_clock import NANOSECONDS
-from coord._consensus.machine.commands import COMMIT, KEY_BYTES_MAX, SINCE
+from coord._consensus.machine.commands import KEY_BYTES_MAX
 from coord._consensus.machine.config_store import ConfigStore
 from coord._consensus.machine.lock_table import HoldRecord, Waiting
 from coord._consensus.machine.records import KeyRecord
@@ -160,12 +160,10 @@ class RemoteView(ConsensusView):
         linearizable: bool = False,
         min_index: int = 0,
         once: bool = False,
-        optional: bool = False,
     ) -> QueryResponse:
         """Query the attached member and block until it responds. Raises Unavailable on timeout.
 
         once: never resend the request. Raises OutcomeUnknown if it was sent but got no response.
-        optional: return an answer of None, instead of raising, if the member does not support the query.
         """
         loop = self._loop
         query = self._new_query(query_name, arguments, timeout, deadline, linearizable, min_index, once)
@@ -180,7 +178,7 @@ class RemoteView(ConsensusView):
             finally:
                 query.abandoned = True
             answer = waiter.answer
-        return self._checked(query, answer, timeout, optional)
+        return self._checked(query, answer, timeout)
 
     def query_steps(
         self,
@@ -213,7 +211,7 @@ class RemoteView(ConsensusView):
             finally:
                 query.abandoned = True
             answer = waiter.answer
-        return self._checked(query, answer, timeout, False)
+        return self._checked(query, answer, timeout)
 
     def _new_query(
         self,
@@ -250,7 +248,7 @@ class RemoteView(ConsensusView):
             once=once,
         )
 
-    def _checked(self, query: Query, answer: object, timeout: float | None, optional: bool) -> QueryResponse:
+    def _checked(self, query: Query, answer: object, timeout: float | None) -> QueryResponse:
         """Return the answer to `query`, or raise the error that it stands for. None stands for a timeout."""
         if answer is None or (isinstance(answer, QueryResponse) and answer.status == LATE):
             raise self._caller.no_answer(not query.once or query.sent is None, timeout)
@@ -259,7 +257,7 @@ class RemoteView(ConsensusView):
         assert isinstance(answer, QueryResponse)
         if answer.status == DENIED:
             raise not_allowed(answer.value)
-        if answer.status not in (OK, COMPACTED, NOT_LEADER, REFUSED) and not optional:
+        if answer.status not in (OK, COMPACTED, NOT_LEADER, REFUSED):
             raise Unsupported(
                 f"Member {self._connection.member_name!r} cannot answer the {query.arguments[0]!r} query (status: "
                 f"{answer.status}), because it runs an older release than this client."
@@ -544,9 +542,7 @@ class RemoteView(ConsensusView):
         query = partial(self.query, timeout=timeout, deadline=self._caller.shared_deadline(self._loop, timeout))
         answers: list[Any] = []
         while batch := names[len(answers) : len(answers) + BATCH_NAMES_MAX]:
-            page = query("lock_batch", NAME_SEPARATOR.join(name.encode() for name in batch), optional=True)
-            # A member of 0.10.0 needs a query for each lock.
-            answers += page.value if page.status == OK else [query("lock", name).value for name in batch]
+            answers += query("lock_batch", NAME_SEPARATOR.join(name.encode() for name in batch)).value
         return list(zip(names, map(_lock_facts, answers), strict=True))
 
     def leader_info(self, name: str) -> LeaderInfo | None:
@@ -574,9 +570,8 @@ class RemoteView(ConsensusView):
         return tuple(self.query("pins", name).value)
 
     def stem(self, session: int, timeout: float) -> str | None:
-        stem, version = self.query("stem", session, timeout=timeout).value
-        # A member of 0.10.0 leaves this check to its clients. See `coord._member.queries.transaction_stem`.
-        return stem if version >= SINCE[COMMIT] else None
+        stem: str | None = self.query("stem", session, timeout=timeout).value[0]
+        return stem
 
     def transaction(self, id: str, timeout: float) -> Row:
         return tuple(self.query("transaction", id, timeout=timeout, linearizable=True).value)
@@ -723,11 +718,9 @@ class RemoteReader:
         return count
 
     def count_except(self, prefix: str) -> int:
-        answer = self._query("count_except", "", prefix, optional=True)
-        if answer.status != OK:  # the member runs 0.10.0
-            return sum(not key.startswith(prefix) for key in self.keys())
+        count = int(self._query("count_except", "", prefix).value)
         self._view.caches.doubt()
-        return int(answer.value)
+        return count
 
     def value(self, key: str) -> bytes | None:
         if self._is_plain and type(key) is str and (answer := self._view.remembered(key)):
@@ -820,7 +813,7 @@ class RemoteReader:
             return self._view.local_reads.read(self._query, query_name, *arguments)
         return self._query(query_name, *arguments)
 
-    def _query(self, query_name: str, *arguments: Any, optional: bool = False, confirms: bool = True) -> QueryResponse:
+    def _query(self, query_name: str, *arguments: Any, confirms: bool = True) -> QueryResponse:
         """Ask the member. Pass `confirms=False` for a query at a fixed revision, which need not wait for the leader."""
         return self._view.query(
             query_name,
@@ -828,7 +821,6 @@ class RemoteReader:
             timeout=self._timeout,
             linearizable=self._linearizable and confirms,
             min_index=self._min_index,
-            optional=optional,
         )
 
 
@@ -882,11 +874,11 @@ class _TaskReader(RemoteReader):
             return answer
         return self._query(query_name, *arguments)
 
-    def _query(self, query_name: str, *arguments: Any, optional: bool = False, confirms: bool = True) -> QueryResponse:
+    def _query(self, query_name: str, *arguments: Any, confirms: bool = True) -> QueryResponse:
         answer, self._answer = self._answer, None
         if answer is None and not self._is_on_thread:
             raise _Unanswered(query_name, arguments)
-        return answer or super()._query(query_name, *arguments, optional=optional, confirms=confirms)
+        return answer or super()._query(query_name, *arguments, confirms=confirms)
 
 
 class _RemoteFollowing:
@@ -937,7 +929,7 @@ def _lock_facts(answer: Sequence[Any]) -> LockFacts:
         {slot: (not_before, shared, owner) for slot, not_before, shared, owner in delays},
         waiting - len(queue),
         tuple(cached),
-        pins if type(pins) is tuple else None,
+        pins,
     )
 
 

@@ -42,16 +42,10 @@ def _check(args: argparse.Namespace) -> None:
 
 
 def _delete_all(args: argparse.Namespace, client: ControlClient, keys: Sequence[str]) -> None:
-    # A member of 0.10.0 can delete an expiring or ephemeral key only on its own.
-    has_batches = selected(args).endpoints or "delete_keys" in client.call("status")["operations"]
-    batches = _batches(keys, client.call("write_limits", args.timeout)) if has_batches else ([key] for key in keys)
     deleted = 0
-    for batch in batches:
+    for batch in _batches(keys, client.call("write_limits", args.timeout)):
         try:
-            if has_batches:
-                client.call("delete_keys", args.timeout, keys=batch)
-            else:
-                client.call("delete", args.timeout, key=batch[0], revision=None)
+            client.call("delete_keys", args.timeout, keys=batch)
         except CommandError as error:
             if not deleted:
                 raise

@@ -1,4 +1,4 @@
-"""Makes the reads of `coord get`, `ls`, `export` and `watch` current, with members of every release.
+"""Makes the reads of `coord get`, `ls`, `export` and `watch` current.
 
 A connection's reads are monotonic. After one linearizable read, all its listings therefore include every write that
 finished before the command started.
@@ -63,10 +63,7 @@ def confirm(args: argparse.Namespace, client: ControlClient, prefix: str, timeou
             raise
         raise CommandError(f"{str(error).rstrip('.')}. {remedy}", error.code, error.kind) from error
     if to := client.call("settings", timeout).get("moved_to"):
-        # Members up to 0.10.0 keep answering after a move. Until the handover, the closed group's data is current.
-        if not selected(args).endpoints and client.call("move", timeout, step=())[1] == HANDED_OVER:
-            raise _moved(to)
-        complain(closed_warning(to))
+        complain(closed_warning(to))  # until the handover, the closed group's data is current
 
 
 def _open_stopped(stored: StoppedMember) -> ControlClient:

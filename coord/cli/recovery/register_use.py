@@ -1,6 +1,6 @@
 """Finds out whether a group has registers, which a backup or a move would leave behind.
 
-A roster of acceptors does not prove that. A read also creates one, and so does a listing by release 0.10.0.
+A roster of acceptors does not prove that. A read also creates one.
 """
 
 from __future__ import annotations

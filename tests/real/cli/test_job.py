@@ -6,7 +6,6 @@ import pytest
 
 import coord
 from coord._backends.control import held_locks
-from coord._backends.control.operations import OPERATIONS
 from coord._features.calls.local_view import LocalView
 from coord._features.jobs.store import CoordinatorStore
 from support.command_line import Process, error_line, output, parsed, run
@@ -45,14 +44,11 @@ def fill_records(here, count):
             change.put(f"coord/once/charge/{number:03}", {"state": "done", "began": 1e9, "explicit": True})
 
 
-@pytest.mark.parametrize("is_old_member", [False, True])
-def test_remove_deletes_in_batches_if_the_member_can(here, workdir, monkeypatch, is_old_member):
-    if is_old_member:
-        monkeypatch.delitem(OPERATIONS, "delete_together")
+def test_remove_deletes_in_batches(here, workdir):
     fill_records(here, 120)
     with here.config.watch("coord/once/charge/", initial=False, conflate=False, timeout=MAX_WAIT) as watch:
         output("job", "remove", "charge", "-d", str(workdir))
-        assert len({next(watch).revision for _ in range(120)}) == (120 if is_old_member else 3)
+        assert len({next(watch).revision for _ in range(120)}) == 3
     assert not here.config.keys("coord/once/charge/")
 
 

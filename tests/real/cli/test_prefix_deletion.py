@@ -8,7 +8,6 @@ from dataclasses import replace
 import pytest
 
 import coord
-from coord._backends.control.operations import OPERATIONS
 from coord._consensus.security.keys import generate
 from real.cli.deployments import Group, Servers
 from support.command_line import error_line, output
@@ -46,14 +45,6 @@ def test_long_keys_are_split_by_the_size_of_a_transaction(create):
     fill(group.here, [f"cache/{number:ü>240}" for number in range(20)])
     assert "deleted 20 keys" in output("delete", "--prefix", "cache/", *group.flags)
     assert group.here.config.keys() == []
-
-
-def test_a_member_without_batches_deletes_each_key(create, monkeypatch):
-    monkeypatch.delitem(OPERATIONS, "delete_keys")
-    group = create("embedded")
-    fill(group.here, ["cache/a", "cache/b", "flag"])
-    assert "deleted 2 keys" in output("delete", "--prefix", "cache/", *group.flags)
-    assert group.here.config.keys() == ["flag"]
 
 
 def test_a_failed_batch_reports_the_keys_that_are_gone(create, monkeypatch):

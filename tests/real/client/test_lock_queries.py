@@ -8,7 +8,6 @@ import pytest
 
 from coord._client.remote.queries import Queries
 from coord._features.calls.remote_view import RemoteView
-from coord._member.clients import queries
 from real.client.inline import blocked_loop, engine, inline_client
 from real.dashboard.viewer import Viewer
 from support.waiting import MAX_WAIT, until
@@ -94,17 +93,14 @@ def test_a_read_on_the_callers_thread_is_repeated_if_an_iteration_overlaps_it(cl
     until(is_repeated, "an overlap")
 
 
-@pytest.mark.parametrize("is_old_member", [False, True])
-def test_many_locks_are_read_in_pages(three, client, asked, monkeypatch, is_old_member):
-    if is_old_member:
-        monkeypatch.delitem(queries._ANSWERS, "lock_batch")
+def test_many_locks_are_read_in_pages(three, client, asked):
     names = [f"{number:03}" + "é" * 126 for number in range(210)]
     holds = {name: client.lock(name).acquire() for name in names[::10]}
     found = client._caller.view.locks(names)
     assert [name for name, _ in found] == names
     tokens = {name: facts.holders[0].token for name, facts in found if facts.holders}
     assert tokens == {name: hold.token for name, hold in holds.items()}
-    assert (asked.count("lock_batch"), asked.count("lock")) == (2, 210 if is_old_member else 0)
+    assert (asked.count("lock_batch"), asked.count("lock")) == (2, 0)
 
 
 def test_the_mounted_dashboard_does_not_ask_for_each_running_key(client, asked):

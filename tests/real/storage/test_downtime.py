@@ -20,7 +20,6 @@ from coord._member.replica import Replica, member_of
 from coord.cli.main import main
 from support.downtime import age_record
 from support.node_group import Group
-from support.releases import RELEASE_0_10, unpack
 from support.waiting import MAX_WAIT, until
 
 HOUR, DAY = 3600, 86_400
@@ -28,7 +27,6 @@ HOUR, DAY = 3600, 86_400
 OPTIONS = coord.Options(session_ttl=300, session_grace=600, default_timeout=MAX_WAIT, wal_segment_bytes=64 << 10)
 #: The lock-delay with these options, and the wait for unknown holders, in seconds.
 DELAY, GATE = 60, 600
-#: The last release that keeps no record of the clocks.
 
 needs_boot_id = pytest.mark.skipif(not boot_id(), reason="platform: only a boot ID proves that a clock is the same")
 
@@ -242,13 +240,17 @@ def test_the_wait_after_a_recovery_is_complete(data, how):
         assert how == "recover" or lock_wait(node) > GATE - MAX_WAIT
 
 
-def test_a_lock_delay_that_started_during_a_rollback_is_complete(harness, tmp_path_factory):
+def test_a_lock_delay_that_started_under_a_leader_without_a_record_is_complete(harness):
     host = harness.host("a")
     leave_a_holder(host.data_dir)
     age_record(host.data_dir, DAY)
-    program = "import coord, sys\nwith coord.Node(data_dir=sys.argv[1]) as node: print(node.config['hour'])"
-    release = unpack(RELEASE_0_10, tmp_path_factory.getbasetemp())
-    assert host.run("-c", program, str(host.data_dir), release=release).strip() == "True"
+    record = host.data_dir / "clock"
+    content = record.read_bytes()
+    record.unlink()
+    with member(host.data_dir) as node:
+        assert node.config["hour"]
+    until(lambda: not is_locked(str(host.data_dir)))
+    record.write_bytes(content)
     with member(host.data_dir) as node:
         assert "hour" in node.config
         assert not node.lock("x").acquire(blocking=False)

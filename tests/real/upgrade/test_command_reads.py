@@ -1,4 +1,4 @@
-"""This release's commands for the config map and for backups, with a running member of 0.10.0."""
+"""This release's commands for the config map and for backups, with a running member of the previous release."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ import pytest
 from support.command_line import Process, error_line, output, parsed, run
 from support.etcd_servers import Etcd
 from support.ports import free_addresses
-from support.releases import RELEASE_0_10, unpack
+from support.releases import PREVIOUS, unpack
 
 
 @pytest.fixture
 def start(tmp_path_factory):
-    """Return a function that starts a member of 0.10.0, and returns the process and the flags that select it."""
-    release = unpack(RELEASE_0_10, tmp_path_factory.getbasetemp())
+    """Return a function that starts a member of that release, and returns its process and the flags for it."""
+    release = unpack(PREVIOUS, tmp_path_factory.getbasetemp())
     with ExitStack() as stack:
         directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="coord-", dir="/tmp"))
 

@@ -6,14 +6,14 @@ import pytest
 
 from real.released.stored_groups import Evaluator
 from support.command_line import run_process
-from support.releases import RELEASE_0_10, unpack
+from support.releases import PREVIOUS, unpack
 
 WORKER = Path(__file__).parent / "programs/lock_reader.py"
 
 
 @pytest.mark.parametrize("is_old_member", [True, False])
 def test_a_worker_and_a_command_use_a_member_of_the_other_release(harness, tmp_path_factory, is_old_member):
-    old, host = unpack(RELEASE_0_10, tmp_path_factory.getbasetemp()), harness.host("a")
+    old, host = unpack(PREVIOUS, tmp_path_factory.getbasetemp()), harness.host("a")
     of_member, of_reader = (old, None) if is_old_member else (None, old)
 
     def command(*arguments):

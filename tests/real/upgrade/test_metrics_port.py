@@ -56,8 +56,6 @@ def test_the_port_shows_the_workers_of_both_releases(harness, has_data_dir, tmp_
         listener.wait()
         listener = successor
         await_totals(port, count if has_data_dir else 1)
-        if release is None:
-            until(lambda: not list(host.directory.glob("coord-metrics-*/copy-*")), "only metrics files remain")
     listener.wait()
     assert [worker.errors for worker in host.programs if "Traceback" in worker.errors] == []
 
@@ -73,13 +71,4 @@ def test_a_worker_of_the_previous_release_counts_as_serving_the_port(harness, tm
         until(lambda: not source.is_served)
         worker = start(host, previous)
         until(lambda: source.is_served)
-        for suffix in "-waiting", "":
-            source.is_waiting = bool(suffix)
-            until(lambda suffix=suffix: copies(host) == [suffix], "the copy's name shows who has the port")
-    until(lambda: not copies(host) and not list(host.directory.glob("coord-metrics-*-files")), "the cleanup")
     worker.wait()
-
-
-def copies(host):
-    """Return the part of each copy's name that follows its random id."""
-    return [path.name[len("copy-") + 16 :] for path in host.directory.glob("coord-metrics-*/copy-*")]

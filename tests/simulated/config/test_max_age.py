@@ -5,8 +5,6 @@ import math
 import pytest
 
 from coord import Options, TooStale
-from coord._consensus.wire.peer_messages import KeepaliveResponse
-from coord._member import freshness
 from coord.testing import Group
 from support.slow import seed_parameters
 
@@ -86,20 +84,6 @@ def test_an_idle_follower_sends_only_answers_to_heartbeats_renewals_and_health_r
         group.run(100 * HEARTBEAT)
         for node, sent in zip(group.followers(), before, strict=True):
             assert engine(node).counters.frames_sent - sent <= 122 + 3  # one health request every 5 s
-
-
-def _without_index(cls, *fields):
-    return KeepaliveResponse(*fields[:-1])
-
-
-def test_a_follower_stays_fresh_if_the_leader_omits_the_index_from_renewals(monkeypatch):
-    """A leader of 0.10.0 does so in a group that is stored at protocol version 1."""
-    monkeypatch.setattr(freshness, "IndexedKeepaliveResponse", type("Unused", (), {"__new__": _without_index}))
-    with Group(members=3, virtual=True) as group:
-        group.run(5)
-        for _ in range(50):
-            group.run(0.1)
-            assert all(node.config.age() < 1 for node in group.followers())
 
 
 def test_a_follower_without_a_session_stays_fresh():

@@ -164,7 +164,7 @@ def test_too_many_job_names_are_a_problem():
         report = report_fields(quota_facts(node))
     (problem,) = find_problems(facts_in(report))
     assert problem.text.startswith("The quota for job names is full: 16 of 16.")
-    assert report["scarce_quotas"] == [], "0.10.0 would report a full config map"
+    assert report["scarce_quotas"] == [], "the application's own quota is not full"
 
 
 def test_a_job_that_deletes_its_old_periods_is_not_a_problem():

@@ -17,7 +17,7 @@ class Test(unittest.TestCase):
             second.stop()
 """
 Path("test_shop.py").write_text(TEST)
-command = [sys.executable, "-W", "ignore", "-m", "unittest", "test_shop"]  # 0.10.0 warns about any use in a test
+command = [sys.executable, "-W", "ignore", "-m", "unittest", "test_shop"]
 done = subprocess.run(command, capture_output=True, text=True, check=False)
 print(done.returncode, done.stdout.strip())
 print("exiting")

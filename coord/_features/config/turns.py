@@ -7,6 +7,7 @@ costs at most a conflict, or one wait of `STALL_SECONDS`.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Hashable
 from contextlib import suppress
 from contextvars import ContextVar
@@ -24,6 +25,8 @@ T = TypeVar("T")
 
 #: A queue of updates that has not advanced for this many seconds is bypassed, because its first caller may be stuck.
 STALL_SECONDS = 1.0
+#: A caller that has waited long gives way to later ones, unless it still has the time of this many updates.
+_MARGIN = 3
 
 
 class _Queue:
@@ -31,8 +34,8 @@ class _Queue:
         #: The first caller is updating, and the others wait.
         self.turns: list[Turn] = []
         self.progressed_at = now
-        #: A caller has run out of time.
-        self.is_overloaded = False
+        #: The seconds that the latest updates took. The shorter one counts, so that one slow update fails no other.
+        self.durations = deque([0.0], maxlen=2)
 
     def remove(self, turn: Turn) -> None:
         with suppress(ValueError):
@@ -89,8 +92,8 @@ class Turn:
         self._queues, self._queue_key = _QUEUES.get(caller), (kind, name, event_loop)
         self._queue: _Queue | None = None
         self._waiters: list[ResponseWaiter] = []
-        self._has_begun = self._is_rejected = False
-        self.has_waited = self.has_left = False
+        self._began_at: float | None = None
+        self.has_waited = self.has_left = self._is_rejected = False
 
     def steps(self, new_waiter: Callable[[], ResponseWaiter]) -> Steps:
         """Wait until the earlier callers have finished, or are stuck. Raises Unavailable if they take too long."""
@@ -119,11 +122,12 @@ class Turn:
             loop.check()
             # In the order of arrival, every caller of an overloaded queue would start just before its deadline, and
             # fail. Those with more time go first.
-            if is_woken and (now >= self.deadline or (queue.is_overloaded and now >= late_at and queue.turns[1:])):
+            needed = _MARGIN * min(queue.durations.copy()) if queue.turns[1:] else 0.0
+            if is_woken and now >= max(late_at, self.deadline - needed):
                 raise self._crowded_out()
             if is_woken or lost_terms.is_trapped(loop):
                 break
-        self._has_begun = True
+        self._began_at = now
 
     def wake(self) -> None:
         if self._waiters:
@@ -152,10 +156,11 @@ class Turn:
         self.has_left = True
         if (queue := self._queue) is None:
             return
-        if self._loop.clock() >= self.deadline:
-            queue.is_overloaded = True
-        elif self._has_begun:
-            self.report_progress()
+        if (began_at := self._began_at) is not None:
+            self._began_at, now = None, self._loop.clock()
+            queue.durations.append(now - began_at)
+            if now < self.deadline:
+                self.report_progress()
         queue.remove(self)
         # An update whose function has raised causes no conflict. While updates end like that, more run side by side.
         if self._is_rejected:

@@ -79,16 +79,41 @@ def test_stuck_callers_are_passed(group, node, stuck, timeout, delay):
     assert group.now - start == pytest.approx(delay, abs=0.1)
 
 
-@pytest.mark.parametrize("has_timed_out", [False, True])
-def test_callers_with_more_time_go_first_after_a_timeout(group, node, has_timed_out):
-    first, _ = join(node, 0.5 if has_timed_out else 60)
-    late, steps = join(node, 1.0)
-    group.run(0.8)
-    join(node)
-    first.leave()
-    with pytest.raises(coord.Unavailable if has_timed_out else StopIteration):
+def is_refused_after(group, node, durations, timeout, *, is_last=False, impatient=0):
+    """Return whether a caller is refused at its turn, after updates that took `durations`."""
+    ahead = [join(node) for _ in durations]
+    late, steps = join(node, timeout)
+    others = [join(node, 0.05) for _ in range(impatient)]
+    if not is_last:
+        join(node)
+    for number, ((turn, remaining), seconds) in enumerate(zip(ahead, durations, strict=True)):
+        if number:
+            with pytest.raises(StopIteration):
+                remaining.send(True)
+        group.run(seconds)
+        while others:
+            others.pop()[0].leave()
+        turn.leave()
+    with pytest.raises((coord.Unavailable, StopIteration)) as raised:
         steps.send(True)
     late.leave()
+    return raised.type is not StopIteration
+
+
+def test_a_caller_that_would_start_too_late_gives_way(group, node):
+    assert is_refused_after(group, node, [0.4] * 5, 2.5)
+
+
+def test_the_last_caller_makes_its_attempt(group, node):
+    assert not is_refused_after(group, node, [0.4] * 5, 2.5, is_last=True)
+
+
+def test_a_short_timeout_fails_no_other_caller(group, node):
+    assert not is_refused_after(group, node, [0.1] * 20, 3, impatient=1)
+
+
+def test_one_slow_update_fails_no_other_caller(group, node):
+    assert not is_refused_after(group, node, [0.1] * 10 + [0.8], 2.5)
 
 
 def test_a_nested_update_does_not_wait_for_its_own_thread(group, node):

@@ -51,8 +51,8 @@ def put(args: argparse.Namespace) -> int:
     value = value_of(args)
     with selected(args).connect() as client:
         old = None if args.json else client.call("register_get", args.timeout, name=args.key)
-        if old is not None and args.if_version in (None, old["version"]):
-            value = replacement(args, value, old["value"])
+        if args.if_version in (None, 0 if old is None else old["version"]):
+            value = replacement(args, value, old)
         version = client.call("register_set", args.timeout, name=args.key, value=value, version=args.if_version)
     warn_about_string(args, value)
     print_json({"name": args.key, "version": version} if args.output == "json" else version)

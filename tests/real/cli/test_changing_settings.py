@@ -118,7 +118,7 @@ def test_a_put_refuses_a_string_over_another_type(group, before):
     error_line(2, "put", "k", "text", "--previous", *group.flags)
     assert "comparison failed" in error_line(1, "put", "k", "text", "--if-revision", "0", *group.flags)
     before("put", lambda: config.put("new", False))
-    error_line(2, "put", "new", "off", *group.flags)
+    error_line(2, "put", "new", "text", *group.flags)
     assert stored(group, "") == {"k": {}, "new": False}
 
 
@@ -141,6 +141,31 @@ def test_a_constant_needs_json(workdir, command):
     for text in "true", "False", "NULL":
         assert f"Pass --json {text.lower()}" in error_line(2, *command, "k", text, "-d", str(workdir))
     assert "Pass --json false" in error_line(2, *command, "k", "-", "-d", str(workdir), stdin="false\n")
+
+
+@pytest.mark.parametrize("group", ["embedded"], indirect=True)
+@pytest.mark.parametrize("command", [["put"], ["register", "set"]], ids=" ".join)
+def test_another_spelling_of_a_boolean_needs_json_or_an_existing_string(group, command):
+    def read():
+        return group.here.config.get("k") if command == ["put"] else group.here.register("k").get()
+
+    for text, spelling in {"0": "false, --json 0", "1": "true, --json 1", "OFF": "false", "Yes": "true"}.items():
+        assert f"Pass --json {spelling}" in error_line(2, *command, "k", text, *group.flags)
+    assert "Pass --json false" in error_line(2, *command, "k", "-", *group.flags, stdin="no\n")
+    condition = "--if-revision" if command == ["put"] else "--if-version"
+    assert "Pass --json true" in error_line(2, *command, "k", "on", condition, "0", *group.flags)
+    assert read() is None
+    output(*command, "k", "--json", '"on"', *group.flags)
+    output(*command, "k", "off", *group.flags)
+    assert read() == "off"
+
+
+@pytest.mark.parametrize("group", ["embedded"], indirect=True)
+def test_a_boolean_is_refused_if_the_string_is_deleted_meanwhile(group, before):
+    group.here.config["k"] = "on"
+    before("put", lambda: group.here.config.delete("k"))
+    assert "Pass --json false" in error_line(2, "put", "k", "off", *group.flags)
+    assert stored(group, "") == {}
 
 
 @pytest.mark.parametrize("group", ["embedded"], indirect=True)

@@ -394,7 +394,7 @@ def test_a_new_group_of_three(workdir: Path, start_node: StartNode) -> None:
     old.nodes["c"].end()
     new.start("c")
     assert output("ls", *new.at("b")).split() == sorted(f"k{number}" for number in range(20))
-    output("put", "again", "yes", *new.at("c"))
+    output("put", "again", "written", *new.at("c"))
     assert token_of("job", *new.at("c")) > before
     assert parsed("hash", *(part for name in ("a", "b", "c") for part in new.at(name)))["verdict"] == "equal"
 

@@ -168,14 +168,14 @@ def test_a_spare_works_as_a_client_and_joins_when_there_is_room(hosts: Hosts) ->
     assert "s" not in members(a)
     assert {spare.home, runner.home} <= set("abcdefg")
     assert runner.status().role == "client"
-    for command in ("members", "leader", "history", "get key", "put key on", "ls", "lock ls", "session ls"):
+    for command in ("members", "leader", "history", "get key", "put key text", "ls", "lock ls", "session ls"):
         assert "--endpoints" in error_line(2, *command.split(), "-d", str(hosts.directory / "s")), command
     seeds = ",".join(hosts.arguments("s")["seeds"])
     variables = {"COORD_DATA_DIR": str(hosts.directory / "s"), "COORD_SEEDS": seeds, "COORD_VOTERS": "3"}
-    for command in ("put key on", "get key", "members", "job ls"):
+    for command in ("put key text", "get key", "members", "job ls"):
         done = run(*command.split(), **variables)
         assert done.returncode == 0, done.stderr
-    assert a.config.get("key", linearizable=True) == "on"
+    assert a.config.get("key", linearizable=True) == "text"
     status = run("status", **variables).stdout
     assert "is a spare" in status and "quorum" not in status
     hold = spare.lock("l").acquire(timeout=60)

@@ -191,8 +191,8 @@ def check_client(hosts, event):
     eventually(status, event.problems, "the status with --endpoints")
     if "quorum: coord" in event.problems:
         reason = "coord recover" if event.tolerance is None else "web-3 cannot write its log"
-        until(lambda: reason in hosts.command("web-1", "put", "key", "1", "--timeout", "0.5").stderr)
-        until(lambda: reason in hosts.remote_command("web-1", "put", "key", "1", "--timeout", "4").stderr)
+        until(lambda: reason in hosts.command("web-1", "put", "key", "v", "--timeout", "0.5").stderr)
+        until(lambda: reason in hosts.remote_command("web-1", "put", "key", "v", "--timeout", "4").stderr)
 
 
 @pytest.mark.parametrize("thresholds", ["short", *slow("default")])

@@ -196,8 +196,8 @@ from shop import here
 
 class Test(SimpleTestCase):
     def test(self):
-        call_command("coord", "put", "flag", "on")
-        assert here.config["imported"] and here.config["flag"] == "on"
+        call_command("coord", "put", "flag", "set")
+        assert here.config["imported"] and here.config["flag"] == "set"
 """
     files = {"settings.py": SETTINGS}
     printed = run("-m", "django", "test", "--settings", "settings", test=test, shop=DJANGO_SHOP, files=files)

@@ -67,7 +67,7 @@ def workers(bench: Bench, n: int) -> None:
 def processes(bench: Bench, n: int) -> None:
     """The group has n keys of 400 bytes. Ten times the usual size nearly fills the default quotas."""
     bench.fill(n, "x" * 400)
-    for arguments in (("put", "one", "1"), ("get", "one"), ("status",), ("job", "ls"), ("lock", "ls")):
+    for arguments in (("put", "one", "x"), ("get", "one"), ("status",), ("job", "ls"), ("lock", "ls")):
         bench.command(*arguments)
     bench.command("snapshot", "save", f"{bench.directory}/backup", row="coord snapshot save, per key", units=n)
     with bench.timed("takeover after a kill, per key", n):

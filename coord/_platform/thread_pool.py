@@ -7,6 +7,7 @@ from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
+from contextvars import Context
 from functools import partial
 from typing import TypeVar
 
@@ -45,7 +46,8 @@ class ThreadPool:
         except IndexError:
             executor = ThreadPoolExecutor(1, self._name)
         try:
-            work = executor.submit(function)
+            # On some builds, a new thread would keep this caller's context for the calls of all later callers.
+            work = Context().run(executor.submit, function)
         except RuntimeError as error:
             reraise_interrupt(error)
             if "start new thread" not in str(error):  # the process is exiting

@@ -33,6 +33,8 @@ def _check(args: argparse.Namespace) -> None:
         failure, remedy = "--previous and --if-revision apply to one key, not to --prefix", "Remove one of the options"
     elif not args.key:  # usually an unset shell variable
         failure, remedy = "An empty prefix would delete every key", "Pass a prefix, such as cache/"
+    elif args.key.endswith("*"):
+        failure, remedy = f"The prefix {args.key!r} ends with *, but a prefix is not a pattern", "Remove the *"
     elif omitted_under(args.key):
         failure = f"The prefix {args.key!r} also covers coord's own keys under {OWN_PREFIX!r}"
         remedy = "Pass a longer prefix"

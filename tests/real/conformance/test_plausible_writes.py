@@ -103,3 +103,13 @@ def test_delete_prefix_refuses_a_prefix_that_covers_coords_own_keys(here, cfg):
             cfg.delete_prefix(prefix)
     assert cfg.delete_prefix("coordi") == 1
     assert cfg.delete_prefix("coord/counter/") == 1
+
+
+@pytest.mark.parametrize("prefix", ["sessions/*", "sess*", "*", "coord/counter/*"])
+def test_a_prefix_that_decides_a_write_is_not_a_pattern(cfg, prefix):
+    cfg.put("sessions/ada", 1)
+    with pytest.raises(ValueError, match="Nothing was deleted"):
+        cfg.delete_prefix(prefix)
+    with pytest.raises(ValueError, match="not a pattern"):
+        cfg.transaction().require_empty(prefix)
+    assert cfg.keys() == ["sessions/ada"]

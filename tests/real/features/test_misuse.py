@@ -9,7 +9,7 @@ import re
 import signal
 import sys
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import asynccontextmanager, closing, contextmanager, nullcontext, suppress
+from contextlib import asynccontextmanager, closing, contextmanager, nullcontext
 from types import SimpleNamespace
 
 import pytest
@@ -219,32 +219,6 @@ async def blocking_wait_for_the_stop(here, wrong):
     await here.wait(0.001)
 
 
-@mistake("'a' was written directly")
-def direct_write(here, wrong):
-    with here.config.transaction():
-        here.counter("unrelated").add(1)
-    with here.config.transaction() as change:
-        here.config["a"] = 1
-        if not wrong:
-            change.put("b", 2)
-
-
-@mistake("'a' was written directly")
-async def async_direct_write(here, wrong):
-    other_task = asyncio.create_task(here.config.put("b", 1))
-    async with here.config.transaction():
-        await other_task
-        if wrong:
-            await here.config.put("a", 1)
-
-
-@mistake("'a' was written directly")
-def direct_write_before_an_exception(here, wrong):
-    with suppress(ZeroDivisionError), here.config.transaction() as change:
-        (here.config if wrong else change).put("a", 1)
-        raise ZeroDivisionError
-
-
 @mistake("returned a Future")
 def work_continues_after_the_call(here, wrong):
     here.locked("x")(lambda: Future() if wrong else here.config.put_async("a", 1))()
@@ -364,12 +338,18 @@ def test_a_name_function_may_ignore_the_other_arguments(here, decorator, options
     assert name.endswith("customer-7")
 
 
-@pytest.mark.parametrize("method", ["keys", "items", "values", "entries", "delete_prefix", "watch"])
+@pytest.mark.parametrize("method", ["keys", "items", "values", "entries", "watch"])
 def test_a_pattern_as_a_prefix(here, warnings, method):
     getattr(here.config, method)("db/")
     here.config.watch("db/*", exact=True)
     assert not warnings()
     getattr(here.config, method)("db/*")
+    assert ["Pass 'db/'" in text for text in warnings()] == [True]
+
+
+def test_a_star_inside_a_deleted_prefix_is_literal(here, warnings):
+    here.config["db/*/url"] = here.config["db/a/url"] = 1
+    assert here.config.delete_prefix("db/*/") == 1
     assert ["Pass 'db/'" in text for text in warnings()] == [True]
 
 

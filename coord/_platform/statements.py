@@ -5,12 +5,15 @@ looks up `__exit__` before it calls `__enter__`, and keeps the result on the int
 Each statement therefore gets a callable of its own, and a weak reference reports when the interpreter drops it.
 Tracebacks do not keep that callable alive, and a suspended generator does.
 
-An `ExitStack` or a direct caller gets the plain method, because it may drop the method and keep the block open.
-So does a statement whose bytecode is unknown or absent, as in a module that Nuitka has compiled.
+An `ExitStack` or a direct caller gets no such backstop, because it may drop the method and keep the block open. Nor
+does a statement whose bytecode is unknown or absent, as in a module that Cython or Nuitka has compiled. However, the
+method that a compiled statement has looked up still identifies its block. No frame does, because the nearest frame may
+be that of a generator's consumer.
 """
 
 from __future__ import annotations
 
+import sys
 import threading
 from collections.abc import Callable, Coroutine, Generator
 from contextlib import contextmanager
@@ -49,10 +52,18 @@ def with_backstop(leave: Callable[[Any, Any, FrameType, BaseException | None], A
 
 
 def attach(manager: object, caller: FrameType, block: Block) -> bool:
-    """Tie `block` to the statement that is entering `manager` in the frame `caller`. Return False if there is none."""
+    """Tie `block` to the statement that is entering `manager` in the frame `caller`. Return whether it has a backstop.
+
+    Only `__enter__` and `__aenter__` may call this function.
+    """
     if (statement := _entering.pop((id(manager), id(caller)), None)) is not None:
         statement.block = block
-    return statement is not None
+        return True
+    # Only compiled code can look up the exit method and then enter the block while no bytecode advances.
+    place, lookup = vars(_latest).pop("lookup", (None, None))
+    if place == _place(manager, sys._getframe(1).f_back) and (found := lookup()) is not None:
+        found.block = block
+    return False
 
 
 class _Statement:
@@ -115,6 +126,32 @@ class _Statement:
 _entering: dict[tuple[int, int], _Statement] = {}
 
 
+class _Lookup:
+    """One lookup of the exit method by a direct caller or a compiled statement."""
+
+    block: Block | None = None
+
+    def function(self, leave: Callable[..., Any], is_async: bool) -> Callable[..., Any]:
+        """Return the method's function. Only its first call ends `block`, because a direct caller may reuse it."""
+
+        def end(manager: object, kind: object, error: BaseException | None, trace: object) -> None:
+            leave(manager, vars(self).pop("block", None), calling_frame(), error)
+
+        async def end_async(manager: object, kind: object, error: BaseException | None, trace: object) -> None:
+            await leave(manager, vars(self).pop("block", None), calling_frame(), error)
+
+        return end_async if is_async else end
+
+
+#: The attribute `lookup` has the place of this thread's latest `_Lookup`, and a weak reference to it.
+_latest = threading.local()
+
+
+def _place(manager: object, caller: FrameType | None) -> tuple[object, ...]:
+    """Identify the instruction that uses `manager`. A greenlet that runs only compiled code has no `caller`."""
+    return (id(manager),) if caller is None else (id(manager), id(caller), caller.f_code, caller.f_lasti)
+
+
 class _ExitMethod:
     def __init__(self, method: Callable[..., Any], leave: Callable[..., Any]) -> None:
         self._method, self._leave, self._is_async = method, leave, iscoroutinefunction(method)
@@ -129,7 +166,9 @@ class _ExitMethod:
             reraise_interrupt(error)
             is_statement = False
         if not is_statement:
-            return MethodType(self._method, manager)
+            lookup = _Lookup()
+            _latest.lookup = _place(manager, sys._getframe().f_back), ref(lookup)
+            return MethodType(wraps(self._method)(lookup.function(self._leave, self._is_async)), manager)
         return _Statement(manager, caller, self._leave).begin(self._is_async)
 
 

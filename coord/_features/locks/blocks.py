@@ -162,12 +162,13 @@ def ending(blocks: list[LockBlock], caller: FrameType, acquired: bool) -> LockBl
 
     acquired: the handle also has a hold from `acquire`, which the call may refer to.
     """
-    for block in reversed(blocks):
-        if block.scope.is_left_by(caller):
-            return block
     # Cython's functions have no frames. `caller` is then their Python caller, whose `self` does not manage any block.
     is_direct = any(block.scope.was_entered_by(caller) for block in blocks)
     managed = [] if is_direct else [block for block in blocks if block.scope.is_managed_by(caller)]
+    # The manager decides first, because compiled generators seem to be statements in the frame of their consumer.
+    for block in reversed(managed or blocks):
+        if block.scope.is_left_by(caller):
+            return block
     # An exit stack ends its blocks in reverse order.
     if len(managed) == 1 or (managed and managed[-1].scope.exit_stack is not None):
         return managed[-1]

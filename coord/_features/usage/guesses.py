@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import update_wrapper, wraps
+from functools import partial, update_wrapper, wraps
 from inspect import isfunction, signature
 from typing import Any, NoReturn, TypeVar, cast
-
-from coord._features.usage import misuse
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -65,7 +63,7 @@ def usage(example: str, *, takes_function: bool = False) -> Callable[[F], F]:
                     if not arguments or callable(arguments[0]) == takes_function:
                         raise
                 raise TypeError(f"{str(error).rstrip('.')}. Use it as in `{example}`.") from None
-            if takes_function or not isfunction(result):
+            if takes_function or not (isfunction(result) or isinstance(result, partial)):
                 return result
             return _Decorator(result, method.__name__, arguments[0] if arguments else keywords.get("name"))
 
@@ -123,6 +121,9 @@ class _Decorator:
     def __call__(self) -> Callable[..., Any]:
         return self._decorate  # a method would add a frame, and the decorator's warnings would name this file
 
-    def __bool__(self) -> bool:
-        misuse.warn_about_truth(self._method, self._name)
-        return True
+    def __bool__(self) -> NoReturn:
+        raise TypeError(
+            f"Cannot use {self._method}({self._name!r}) as a condition. It returns a decorator, and checks nothing. "
+            "To check a lock, call here.lock(name).locked(), or acquire(blocking=False) to take it. To run code "
+            "conditionally, decorate a function. Compare an optional decorator with None."
+        )

@@ -376,7 +376,8 @@ class Coordinator:
             transaction ends. Meanwhile, the same thread can acquire the lock again, and gets the same hold. Pass False
             for a lock that protects no rows. A shared lock, a semaphore or an async block is never kept, and logs one
             warning unless this is False. In any case, a wait without a timeout inside `atomic()` raises LockTimeout
-            after `default_timeout`.
+            after `default_timeout`. A transaction that already keeps half of `max_lock_requests` gets QuotaExceeded
+            for each further lock that it would keep.
         reentrant: let the owner acquire the lock again, through any re-entrant handle of this coordinator. The owner is
             the running asyncio task, or else the thread or greenlet. It immediately gets the same hold, or LockLost if
             that hold is not valid. The options of the outermost acquisition apply, and its `ttl` is not renewed. Each

@@ -585,6 +585,8 @@ class Acquisition:
     def _enter(self, retained: reentry.Retained) -> None:
         lock = self._lock
         transactions = lock._transactions if lock._until_commit else None
+        if transactions is not None and not retained.keepers:
+            reentry.check_room(retained.hold, transactions)
         entry = reentry.Entry(retained, lock.shared, transactions, lock._free)
         self.entry = lock._entry = entry  # first, so that `cancel` finds it after an interrupt
         self.hold = retained.hold

@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 from weakref import WeakKeyDictionary
 
+from coord._client.remote.engine import Remote
 from coord._features.calls.caller import Caller, CallerVar, caller_of
 from coord._features.calls.steps import Steps, run
 from coord._features.locks.hold import Hold, await_lease
@@ -25,7 +26,7 @@ from coord._features.locks.hold_state import Phase, request_of, state_of
 from coord._features.locks.left_calls import LeftCalls, release_late
 from coord._logs.logs import Log
 from coord._platform.owners import current_owner
-from coord.errors import CoordError, LockLost, OutcomeUnknown
+from coord.errors import CoordError, LockLost, OutcomeUnknown, QuotaExceeded
 
 _log = Log("coord.locks")
 
@@ -84,8 +85,7 @@ class Entry:
             return retained.is_needed()  # it was already released inside its block
         keepers: list[Keeper] | None = []
         if may_keep and self.transactions is not None:
-            is_exclusive = request_of(self.hold).permits == 1 and not self.hold.shared
-            keepers = self.transactions.keepers() if is_exclusive else None
+            keepers = self.transactions.keepers() if _can_be_kept(self.hold) else None
         if may_keep and (not (keepers or retained.thread) or _await_protection(self.hold)):
             for keeper in keepers or ():
                 keeper.keep(retained)
@@ -235,6 +235,31 @@ class Keeper:
             # In an outage, waiting for each further release would take another timeout.
             for retained in kept:
                 retained.drop(self)
+
+
+def check_room(hold: Hold, transactions: KeeperSource) -> None:
+    """Raise QuotaExceeded if the caller's transaction would keep `hold`, and already keeps as many locks as it may.
+
+    This check belongs before a block. At its end, the only alternative to keeping the lock would risk a lost update.
+    """
+    caller, engine = caller_of(hold), state_of(hold).loop.engine
+    of_member = engine.connection.settings if isinstance(engine, Remote) else {}
+    # The other half is left for the requests, jobs and elections of the rest of the group.
+    limit = max(1, of_member.get("max_lock_requests", caller.options.max_lock_requests) // 2)
+    # The count of all transactions comes first, because it is much cheaper to get.
+    if len(_KEPT.get(caller)) < limit or not _can_be_kept(hold):
+        return
+    if (count := max((len(keeper._kept) for keeper in transactions.keepers() or ()), default=0)) >= limit:
+        raise QuotaExceeded(
+            f"Cannot acquire lock {hold.name!r}, because this database transaction keeps too many locks. It keeps "
+            f"{count:,} until it ends, and its limit is half of max_lock_requests, which the whole group shares. "
+            "Commit in smaller batches, or use one lock for many rows. If the locks protect no rows, pass "
+            "until_commit=False to lock() or locked()."
+        )
+
+
+def _can_be_kept(hold: Hold) -> bool:
+    return request_of(hold).permits == 1 and not hold.shared
 
 
 def _await_protection(hold: Hold) -> bool:

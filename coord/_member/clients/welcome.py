@@ -19,6 +19,7 @@ def welcome(replica: ReplicaState, joining: Joining, group_hash: int, state: str
         "session_ttl": int(options.session_ttl * NANOSECONDS),
         "max_value_bytes": options.max_value_bytes,
         "max_transaction_bytes": options.max_transaction_bytes,
+        "max_lock_requests": options.max_lock_requests,
         "max_batch_bytes": options.max_batch_bytes,
         "max_frame_bytes": options.max_frame_bytes,
         "max_client_bytes": options.max_client_bytes,

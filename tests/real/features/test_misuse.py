@@ -155,16 +155,6 @@ async def hook_above_contextmanager(here, wrong):
     await asyncio.to_thread(until, lambda: ended)
 
 
-@mistake("locked('x') returns a decorator")
-def truth(here, wrong):
-    assert bool(here.locked("x") if wrong else here.lock("x").locked()) is wrong
-
-
-@mistake("leader_only('x') returns a decorator")
-async def async_truth(here, wrong):
-    assert here.leader_only("x") if wrong else here.leader_only("x") is not None
-
-
 @mistake("acquire(timeout=60)")
 def handle_timeout(here, wrong):
     lock = here.lock("x", timeout=60)

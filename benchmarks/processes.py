@@ -49,6 +49,8 @@ def _keep(arguments: Sequence[str], **streams: Any) -> tuple[subprocess.Popen[st
 @contextlib.contextmanager
 def temporary_directory() -> Iterator[Path]:
     """Create a directory under TMPDIR that is removed when the block ends, even if the driver is killed."""
+    # Otherwise, a driver that is a container's main command could not create a group there.
+    os.environ["COORD_SINGLE_MACHINE"] = "1"
     keeper, link = _keep(["--directory"], stdin=subprocess.DEVNULL)
     try:
         yield Path(link.recv(4096).decode())

@@ -1,8 +1,9 @@
-"""Lets a new group detect the processes of an earlier group, whose data directory at the same path was deleted.
+"""Lets a new group detect the processes that concern its path, but have no trace in its data directory.
 
-Those processes may still hold locks, and every trace of them in the directory is gone. Each process that uses a
-directory therefore also keeps a lock file outside of it, which is named after the path and the member's incarnation.
-Processes of other users and containers do not see these files. Clients have none, so their member's file covers them.
+The processes of an earlier group, whose directory was deleted, may still hold locks. Each process that uses a directory
+therefore also keeps a lock file outside of it, which is named after the path and the member's incarnation. Clients have
+none, so their member's file covers them. A process whose variables replace the path keeps a lock file too.
+Processes of other users and containers do not see these files.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from coord._platform.interrupts import ignoring
 
 #: Seconds for which a member may still renew leases, until it notices that its directory is gone.
 _DETECTION_SECONDS = 1.0
+_REPLACED = "replaced-"
 
 
 class DirectoryUser(process_locks.ProcessLock):
@@ -57,6 +59,28 @@ class DirectoryUser(process_locks.ProcessLock):
             self.close()
         else:
             super().release()
+
+
+class Replacement(process_locks.ProcessLock):
+    """Shows that this process uses another directory or a server instead of a path, until `release` or its exit."""
+
+    _consequence = "A process that lacks this one's COORD_* variables may create a second group."
+
+    def __init__(self, path: str, source: str) -> None:
+        """Create the lock file. `source` names the variable that replaces the real path `path`. A failure is logged."""
+        name = f"{_REPLACED}{_prefix(path)}{os.urandom(8).hex()}"
+        super().__init__(name, f"{os.getpid()} {source}", process_locks.fixed_directory())
+
+
+def find_replacement(path: str) -> tuple[int, str] | None:
+    """Return the ID of another running process that replaces the real path `path`, and the name of its variable."""
+    directory = process_locks.fixed_directory()
+    for name in process_locks.names(f"{_REPLACED}{_prefix(path)}", directory):
+        if (record := process_locks.read(name, directory)) and record.is_held:
+            pid, _, source = record.content.partition(" ")
+            if pid.isdecimal() and int(pid) != os.getpid():
+                return int(pid), source
+    return None
 
 
 class ClientMarker:

@@ -1,5 +1,7 @@
 """Refuses to start a group of one machine if the application was probably meant to share another group.
 
+It also refuses to create a group that a service's next deployment would lose.
+
 The checks belong to the start of a coordinator. An import must succeed, because builds and tools also import the
 application, and so must a takeover of the member, because the workers are already running by then.
 """
@@ -12,6 +14,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 
 import coord.peer_list as peer_list
+from coord._backends.directory_users import Replacement, find_replacement
 from coord._backends.member_config import ALONE, MemberConfig
 from coord._client.loop import Loop
 from coord._client.remote.engine import Remote
@@ -21,7 +24,7 @@ from coord._logs.logs import Log
 from coord._logs.warn_once import WarnOnce
 from coord._member.replica import member_of
 from coord._platform import containers
-from coord._process import frameworks
+from coord._process import frameworks, service
 from coord._process.coordinators.lifecycle import StartGuard
 from coord._settings import setting_warnings, variables
 from coord._settings.paths import expand_path
@@ -48,7 +51,9 @@ class SecondGroupGuard(StartGuard):
         #: Functions that find the settings which were meant to lead to other machines. The first start calls them.
         self.finders: list[Callable[[], list[Mistake]]] = []
         #: Whether the group's name and the path may come from variables or files, which no shell has processed.
-        self.checks_shell_syntax = False
+        self.reads_variables = False
+        #: Whether the directory is the default of Django's plugin, which belongs to one release like a relative path.
+        self.is_django_default = False
         #: Whether the directory applies only because COORD_DATA_DIR counted as unset.
         self.is_fallback = False
         self._awaits_members = False
@@ -63,28 +68,61 @@ class SecondGroupGuard(StartGuard):
         if is_new:
             if self.is_fallback:
                 refuse_mistakes(setting_warnings.ignored_directories(self._directory), self._directory)
-            if self.checks_shell_syntax:
+            if self.reads_variables:
                 refuse_shell_syntax(self._config.group, self._path)
             self._refuse_other_directory()
+            refuse_replaced(self._directory)
+            self._refuse_transient_directory()
+        if not self._awaits_members:
+            self._warn()
 
     def before_use(self, loop: Loop) -> None:
         if self._awaits_members and _count_members(loop) == 1:
             self._check_alone()
+            self._warn()
         # A variable that is set from now on must not fail a restart or a forked child.
         self.finders, self.is_fallback = [], False
 
     def _check_alone(self) -> None:
-        name = self._config.name or ALONE
         refuse_mistakes([mistake for find in self.finders for mistake in find()])
         platform = "" if variables.is_single_machine() else containers.scaling_platform()
-        if platform and not (frameworks.is_under_test() or frameworks.is_interactive() or _is_ci()):
+        if platform and not _is_exempt():
             raise ConfigurationError(
                 f"Cannot start a group of one machine on {platform}. Each replica would have its own locks and leader "
                 f"and run every job, even with a volume, and a deployment may briefly run two replicas. {_REPLICAS} If "
                 "only one container ever runs at a time, set COORD_SINGLE_MACHINE=1."
             )
+
+    def _warn(self) -> None:
         if self._warning.is_first():
-            warn_about_container(name, self._directory)
+            warn_about_container(self._config.name or ALONE, self._directory)
+
+    def _refuse_transient_directory(self) -> None:
+        """Refuse to create a service's group in a directory that its next deployment would not find."""
+        container, directory = containers.detected(), os.path.realpath(self._directory)
+        if container and (variables.is_single_machine() or containers.is_on_volume(directory)):
+            return
+        if not (evidence := service.evidence()) or _is_exempt():
+            return
+        setting = "COORD_DATA_DIR" if self.reads_variables else "data_dir"
+        remedy = f"Set {setting} to an absolute path outside the release's directory, such as /var/lib/APP/coord."
+        if containers.ephemeral_platform(directory):
+            cause = f"that directory is not on a volume of this {container} container"
+            remedy = (
+                f"Mount a volume, and set {setting} to a directory on it. {_REPLICAS} If the data may be lost, and "
+                "only one container ever runs at a time, set COORD_SINGLE_MACHINE=1."
+            )
+        elif self.is_django_default:
+            cause = "Django's default data directory belongs to one release of the project"
+        elif not os.path.isabs(self._path):
+            cause = f"the data directory {self._path!r} is relative to the working directory"
+        else:
+            return
+        raise ConfigurationError(
+            f"Cannot create a service's group in {directory!r}, because {cause}. The next deployment could start with "
+            "its own locks, and without the config map and the job records. This process counts as a service because "
+            f"{evidence}. {remedy}"
+        )
 
     def _refuse_other_directory(self) -> None:
         if not self.module or os.path.isabs(self._path) or frameworks.is_under_test():
@@ -142,6 +180,26 @@ def refuse_shell_syntax(group: str, path: str) -> None:
         raise ConfigurationError(f"Cannot create the group. {problem} If the path is right, create that directory.")
 
 
+def announce_replaced(directory: str, source: str, loop: Loop) -> None:
+    """Until the loop ends, keep other processes from creating a group in `directory`, which `source` has replaced."""
+    if not frameworks.is_under_test():
+        lock = Replacement(directory, source)
+        loop.periodic_tasks.append(lock.touch)
+        loop.at_end.append(lock.release)
+
+
+def refuse_replaced(directory: str) -> None:
+    """Raise ConfigurationError if another process of the application uses something else instead of `directory`."""
+    directory = os.path.realpath(directory)
+    if (found := find_replacement(directory)) and not frameworks.is_under_test():
+        pid, source = found
+        raise ConfigurationError(
+            f"Cannot create a group in {directory!r}, because process {pid} replaces that data directory through "
+            f"{source}. The two processes would share no locks, leaders or jobs. Give this process the same COORD_* "
+            "variables. A cron job does not inherit those of a service. For a separate group, choose another directory."
+        )
+
+
 def warn_about_container(name: str, directory: str) -> None:
     """Warn if other replicas of this container would not share its single-member group."""
     if variables.is_single_machine():
@@ -169,9 +227,11 @@ def _count_members(loop: Loop) -> int:
     return len(engine.connection.members if isinstance(engine, Remote) else member_of(loop).core.membership.members)
 
 
-def _is_ci() -> bool:
+def _is_exempt() -> bool:
+    """Return whether this process belongs to a test, to CI or to a user at a terminal, whose group may be transient."""
     # Deployments set CI=false for the sake of JavaScript build tools.
-    return variables.BOOLEANS.get(os.environ.get("CI", "").lower() or "false", True)
+    is_ci = variables.BOOLEANS.get(os.environ.get("CI", "").lower() or "false", True)
+    return is_ci or frameworks.is_under_test() or frameworks.is_interactive()
 
 
 def _calling_module() -> str:

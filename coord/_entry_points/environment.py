@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import fields
 from functools import partial
 from typing import Any, Literal, cast
@@ -12,7 +12,7 @@ from typing import Any, Literal, cast
 import coord.peer_list as peer_list
 from coord._backends.client import ClientBackend, process_name
 from coord._backends.postgres.address import parse
-from coord._backends.second_group import guard_of
+from coord._backends.second_group import announce_replaced, guard_of
 from coord._backends.settings import Settings, merge, read
 from coord._backends.shared import MODES, SharedBackend, check_mode
 from coord._backends.stores import store_of
@@ -127,7 +127,8 @@ def from_env(
 
     The start raises ConfigurationError if this machine seems to be alone by accident, for example because
     COORD_ENDPOINTS is empty, misspelled or set after this call, or on a platform that scales containers. Tests only
-    log a warning, and COORD_SINGLE_MACHINE=1 declares that one machine is intended. See docs/reference/settings.md.
+    log a warning, and COORD_SINGLE_MACHINE=1 declares that one machine is intended. A service also does not create a
+    group in a container outside a volume, or at a relative path. See docs/reference/settings.md.
     """
     setting_warnings.log(setting_warnings.misspellings())
     options = options_or_default(options)
@@ -161,7 +162,7 @@ def from_env(
     caller, deployment = caller_of(here), _describe(settings, keys)
     late = _LateVariables(settings, keys)
     if guard := guard_of(here):
-        guard.checks_shell_syntax = True
+        guard.reads_variables = True
         if settings.is_alone:
             guard.finders = [partial(_find_mistakes, given, settings), late.find_mistakes]
             guard.is_fallback = not variables.text("data_dir")
@@ -180,7 +181,27 @@ def from_env(
         reports.append(partial(_report_test_use, caller.serving))
     caller.at_each_start(partial(_in_real_group, caller, reports))
     _CHOSEN.set(caller, (settings, keys))
+    with suppress(TypeError, ValueError, OSError):  # a default that a variable has replaced may be invalid
+        if data_dir and not os.path.isabs(os.path.expanduser(data_dir)):
+            _protect_if_replaced(caller, settings, os.path.realpath(data_dir))
     return here
+
+
+def declare_django_default(here: HasCaller, data_dir: str) -> None:
+    """Treat the `data_dir` that Django's plugin has passed to `from_env` like a relative path. Private to coord."""
+    caller = caller_of(here)
+    if chosen := _CHOSEN.get(caller):
+        _protect_if_replaced(caller, chosen[0], os.path.realpath(data_dir))
+        if guard := guard_of(here):
+            guard.is_django_default = "data_dir" not in chosen[0].sources
+
+
+def _protect_if_replaced(caller: Caller, settings: Settings, default: str) -> None:
+    """Keep a process that lacks this one's variables from creating a group in the real path `default`."""
+    setting = "endpoints" if settings.endpoints else "data_dir"
+    if setting in settings.sources and (settings.endpoints or settings.data_dir != default):
+        source = variables.name_of(setting if variables.text(setting) else "config")
+        caller.at_each_start(partial(_in_real_group, caller, [partial(announce_replaced, default, source)]))
 
 
 def _find_mistakes(arguments: Mapping[str, object], settings: Settings) -> list[Mistake]:

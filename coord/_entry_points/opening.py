@@ -99,7 +99,8 @@ def open(
 
     Raises the same errors as `Node`, and Unavailable if no process on this host serves the member within `timeout`
     seconds. This function does not read COORD_ENDPOINTS, COORD_PEERS or COORD_SEEDS. If one of them is set, the start
-    of a machine that is alone raises ConfigurationError, except in a test or with COORD_SINGLE_MACHINE=1.
+    of a machine that is alone raises ConfigurationError, except in a test or with COORD_SINGLE_MACHINE=1. The checks
+    of `Node` against a second group apply too.
     """
     opened = Opened(
         name,

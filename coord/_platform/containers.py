@@ -45,17 +45,29 @@ def scaling_platform(environment: Mapping[str, str] = os.environ) -> str:
     return next((name for variable, name in _PLATFORMS.items() if environment.get(variable)), "")
 
 
+def detected(environment: Mapping[str, str] = os.environ) -> str:
+    """Return the name of this container's platform or runtime, or "" if there is no sign of a container."""
+    return scaling_platform(environment) or next((name for path, name in _MARKERS.items() if os.path.exists(path)), "")
+
+
 def ephemeral_platform(directory: str, environment: Mapping[str, str] = os.environ) -> str:
     """Return the name of the container platform if `directory` is not on a persistent volume, and otherwise ""."""
-    platform = scaling_platform(environment)
-    runtime = next((name for marker, name in _MARKERS.items() if os.path.exists(marker)), "")
-    if not (platform or runtime) or (mount := _mount_of(os.path.realpath(directory))) is None:
+    platform, container = scaling_platform(environment), detected(environment)
+    if not container or (mount := _mount_of(os.path.realpath(directory))) is None:
         return platform
     if mount.kind in _EPHEMERAL_TYPES or "/kubernetes.io~empty-dir/" in mount.source:
-        return platform or runtime
+        return container
     # A marker proves less than a variable: it also exists on a virtual machine whose disk was built from an image.
     # Heroku has no volumes.
     return platform if mount.path == "/" or platform == "Heroku" else ""
+
+
+def is_on_volume(directory: str, environment: Mapping[str, str] = os.environ) -> bool:
+    """Return whether `directory` is known to be on a persistent volume of a container."""
+    if not detected(environment) or ephemeral_platform(directory, environment):
+        return False
+    mount = _mount_of(os.path.realpath(directory))
+    return mount is not None and mount.path != "/"
 
 
 def is_on_local_file_system(directory: str) -> bool:

@@ -1,4 +1,4 @@
-"""Django's settings. coord keeps its data in BASE_DIR/coord-data, unless COORD_* variables say otherwise."""
+"""Django's settings. coord keeps its data in BASE_DIR/coord-data. In production, set COORD_DATA_DIR."""
 
 from pathlib import Path
 

@@ -60,7 +60,7 @@ def node(args: argparse.Namespace) -> int:
     member = make(settings, settings.load_keys())
     if guard := guard_of(member):
         guard.module = ""  # the command's own script is unrelated to the data directory
-        guard.checks_shell_syntax = True
+        guard.reads_variables = True
         guard.finders = [partial(alone_by_accident, {})] if settings.is_alone else []
     if settings.voters is None:
         take_commands_at(member, address)

@@ -11,7 +11,7 @@ from contextlib import ExitStack
 from coord._backends.control.client import ControlClient, Unreachable
 from coord._backends.control.errors import FAILED, USAGE, CommandError
 from coord._backends.member_config import ALONE
-from coord._backends.second_group import refuse_mistakes, refuse_shell_syntax, warn_about_container
+from coord._backends.second_group import refuse_mistakes, refuse_replaced, refuse_shell_syntax, warn_about_container
 from coord._consensus.storage import liveness
 from coord._consensus.storage.directory import IDENTITY, is_locked
 from coord._features.calls.caller import caller_of
@@ -99,6 +99,7 @@ def _connect_stopped(path: str, create: bool, is_done: IsDone) -> ControlClient 
                 "single-member group."
             )
         refuse_shell_syntax("coord", path)
+        refuse_replaced(path)
         _check_alone(ALONE, path)
         return InProcessConnection.owning(standby_worker(path, ALONE, "coord", Options()).start(START_SECONDS))
     require_single(stored)

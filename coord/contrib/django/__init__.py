@@ -5,9 +5,11 @@
 Only servers load those two files, so commands, shells and tests run no background work.
 
 `here` is the project's coordinator: `coord.from_env(**settings.COORD)`. The setting is optional, and its `data_dir`
-defaults to "coord-data" in BASE_DIR. `async_here` is the same coordinator for asyncio, whose jobs need an ASGI server
-or `manage.py coord worker`. Declare background work in the `jobs` module of an installed app. Its database connections
-are closed when it ends. A cron expression that depends on the time zone needs `tz`, unless TIME_ZONE is UTC.
+defaults to "coord-data" in BASE_DIR. That default is for development, so set COORD_DATA_DIR if DEBUG is false.
+`async_here` is the same coordinator for asyncio, whose jobs need an ASGI server or `manage.py coord worker`.
+
+Declare background work in the `jobs` module of an installed app. Its database connections are closed when it ends.
+A cron expression that depends on the time zone needs `tz`, unless TIME_ZONE is UTC.
 
 An exclusive lock that a thread releases inside `atomic()` stays held until the transaction ends, and a job that would
 run inside `atomic()` raises ConfigurationError. See `until_commit` of `Coordinator.lock`.

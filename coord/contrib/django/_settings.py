@@ -14,6 +14,7 @@ from django.utils import timezone
 
 import coord
 from coord._backends.second_group import guard_of
+from coord._entry_points.environment import declare_django_default
 from coord._features.usage.callbacks import check_sync
 from coord._settings import setting_warnings, variables
 from coord._settings.setting_warnings import Mistake
@@ -44,6 +45,8 @@ def from_settings() -> coord.Client:
             raise  # it concerns only variables
         hint = "In Django, the arguments are the keys of settings.COORD."
         raise ConfigurationError(f"{str(error).removesuffix('.')}. {hint}") from error
+    if "data_dir" in arguments and "data_dir" not in given:
+        declare_django_default(here, arguments["data_dir"])
     if guard := guard_of(here):
         # The caller is whichever module first uses the coordinator, and may be outside the project.
         module = sys.modules.get(getattr(settings, "SETTINGS_MODULE", None) or "")

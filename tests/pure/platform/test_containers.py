@@ -41,3 +41,20 @@ def test_only_a_container_without_a_volume_is_reported(
     monkeypatch.setattr(containers, "_MOUNTS", tmp_path / "mounts")
     monkeypatch.setattr(containers, "_MARKERS", {tmp_path: "Docker"} if marker else {})
     assert containers.ephemeral_platform(directory, environment) == platform
+
+
+@pytest.mark.parametrize(
+    ("directory", "marker", "root", "is_volume"),
+    [
+        ("/data/coord", True, "overlay", True),
+        ("/data/memory", True, "overlay", False),
+        ("/app/shared", True, "overlay", False),
+        ("/app/shared", True, "ext4", False),
+        ("/data/coord", False, "ext4", False),
+    ],
+)
+def test_a_volume_is_a_persistent_mount_in_a_container(tmp_path, monkeypatch, directory, marker, root, is_volume):
+    (tmp_path / "mounts").write_text(MOUNTS.format(root=root))
+    monkeypatch.setattr(containers, "_MOUNTS", tmp_path / "mounts")
+    monkeypatch.setattr(containers, "_MARKERS", {tmp_path: "Docker"} if marker else {})
+    assert containers.is_on_volume(directory, {}) is is_volume

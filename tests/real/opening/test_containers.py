@@ -8,7 +8,7 @@ import pytest
 import coord
 import coord.aio
 from coord._platform import containers
-from coord._process import frameworks
+from coord._process import frameworks, service
 from support.name_server import without_dns
 from support.namespaces import why_no_namespaces
 from support.pages import ROOT, blocks
@@ -48,6 +48,7 @@ def on_heroku(monkeypatch):
 def in_service(monkeypatch):
     monkeypatch.setattr(frameworks, "is_under_test", lambda: False)
     monkeypatch.setattr(frameworks, "is_interactive", lambda: False)
+    monkeypatch.setattr(service, "evidence", lambda: "")  # pytest may be a container's main command
 
 
 @pytest.mark.parametrize(("variable", "warnings"), [("", 1), ("0", 1), ("1", 0)])

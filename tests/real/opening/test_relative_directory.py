@@ -11,7 +11,7 @@ import pytest
 
 import coord
 import coord.aio
-from coord._process import frameworks
+from coord._process import frameworks, service
 
 ENTRY_POINTS = {
     "from_env": coord.from_env,
@@ -39,6 +39,7 @@ def project(directory, monkeypatch):
 @pytest.fixture
 def in_production(monkeypatch):
     monkeypatch.setattr(frameworks, "is_under_test", lambda: False)
+    monkeypatch.setattr(service, "evidence", lambda: "")  # pytest may be a container's main command
 
 
 def run(script, create=coord.from_env, path="shared"):

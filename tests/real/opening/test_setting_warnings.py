@@ -13,7 +13,7 @@ import coord
 import coord.aio
 from coord._entry_points.environment import command_variables
 from coord._platform import containers
-from coord._process import frameworks
+from coord._process import frameworks, service
 from coord.cli.main import main
 from support.waiting import until
 
@@ -31,6 +31,7 @@ def clean_environment(monkeypatch, directory):
 @pytest.fixture
 def in_production(monkeypatch):
     monkeypatch.setattr(frameworks, "is_under_test", lambda: False)
+    monkeypatch.setattr(service, "evidence", lambda: "")  # pytest may be a container's main command
 
 
 def set_variables(monkeypatch, variables):

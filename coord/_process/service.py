@@ -1,0 +1,29 @@
+"""Recognizes a service: a process that its host certainly identifies as a deployed application.
+
+A missing terminal proves nothing, because IDEs, scripts and `docker exec` provide none either. Container runtimes and
+systemd start their main process in a new session. Its workers stay in that session, and other programs get their own.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+
+from coord._platform import containers
+from coord._platform.modules import imported
+
+
+def evidence() -> str:
+    """Return a clause for messages that explains why this process is a service, or "" if it is not one."""
+    if sys.platform != "win32":
+        session = os.getsid(0)
+        if session == 1 and containers.detected():
+            return "it belongs to the container's main command"
+        # Desktop programs run in the units of a user's own systemd, which sets MANAGERPID.
+        if os.environ.get("SYSTEMD_EXEC_PID") == str(session) and "MANAGERPID" not in os.environ:
+            return "it belongs to a systemd unit"
+    settings = getattr(imported("django.conf"), "settings", None)
+    # False is also Django's default, which a script or a minimal project leaves unchanged.
+    if settings is not None and settings.configured and settings.is_overridden("DEBUG") and not settings.DEBUG:
+        return "Django's DEBUG is false"
+    return ""

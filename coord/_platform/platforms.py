@@ -41,3 +41,8 @@ def is_command() -> bool:
     if program == "-m" and len(sys.orig_argv) > len(sys.argv):  # Python is still importing the module's package
         program = sys.orig_argv[-len(sys.argv)]
     return program_name(program) in ("coord", "coord.cli")
+
+
+def session_id() -> int | None:
+    """Return the process ID of this process's session leader, or None on Windows, which has no such sessions."""
+    return None if sys.platform == "win32" else os.getsid(0)

@@ -7,16 +7,15 @@ systemd start their main process in a new session. Its workers stay in that sess
 from __future__ import annotations
 
 import os
-import sys
 
 from coord._platform import containers
 from coord._platform.modules import imported
+from coord._platform.platforms import session_id
 
 
 def evidence() -> str:
     """Return a clause for messages that explains why this process is a service, or "" if it is not one."""
-    if sys.platform != "win32":
-        session = os.getsid(0)
+    if session := session_id():
         if session == 1 and containers.detected():
             return "it belongs to the container's main command"
         # Desktop programs run in the units of a user's own systemd, which sets MANAGERPID.

@@ -13,11 +13,13 @@ from typing import NamedTuple
 from coord._records.job_pause import Pause, last_pauses
 from coord._records.job_record import RUNNING
 from coord._records.job_summary import JobSummary
+from coord._records.names import has_item
 from coord._records.timetable import SCHEDULES, period_key
 
 # Any writer can put values under SCHEDULES, so numbers and strings are bounded. A datetime ends with the year 9999.
 _NUMBER_MAX = 250_000_000_000
 _TEXT_LENGTH_MAX = 256
+_DAY = 86_400.0
 
 
 class StoredSchedule(NamedTuple):
@@ -42,6 +44,13 @@ class StoredSchedule(NamedTuple):
     @property
     def grace_end(self) -> float:
         return self.next + self.start_delay + self.grace
+
+    def is_stale(self, now: float) -> bool:
+        """Return whether no worker has renewed this timetable for two days, and it has been overdue for a day.
+
+        Workers do not renew the items of a set, so an item is never stale.
+        """
+        return now > self.next + _DAY and now > self.renewed + 2 * _DAY and not has_item(self.name)
 
 
 class ScheduleSummary(NamedTuple):
@@ -79,12 +88,23 @@ def declared_in(serving: object) -> list[str]:
     return [one for one in serving if isinstance(one, str)] if isinstance(serving, list) else []
 
 
+def without_removed(stored: list[StoredSchedule], serving: Iterable[object], now: float) -> list[StoredSchedule]:
+    """Omit the stale timetables that no live worker declares. They remain stored, in case their workers only stopped.
+
+    `serving` yields the values of the SERVING keys, and is read only if a timetable is stale.
+    """
+    if not (removed := {schedule.definition for schedule in stored if schedule.is_stale(now)}):
+        return stored
+    removed.difference_update(*map(declared_in, serving))
+    return [schedule for schedule in stored if schedule.definition not in removed]
+
+
 def current_schedules(
     stored: Iterable[StoredSchedule | None], serving: Iterable[object] = ()
 ) -> dict[str, StoredSchedule]:
     """Return each job's most recently renewed schedule, preferring those that a live worker declares.
 
-    A replaced schedule remains stored until its key expires. `serving` yields the values of the SERVING keys, and is
+    A replaced schedule remains stored for at least two days. `serving` yields the values of the SERVING keys, and is
     read only if a job has several schedules.
     """
     schedules = sorted(filter(None, stored), key=attrgetter("renewed"))

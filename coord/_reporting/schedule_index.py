@@ -14,7 +14,13 @@ from coord._platform.gil import yield_gil
 from coord._records.job_pause import Pause, is_pause_path, read_pause
 from coord._records.job_summary import JobSummary
 from coord._records.names import is_part
-from coord._records.schedule_summary import ScheduleSummary, StoredSchedule, read_schedule, summarize_schedules
+from coord._records.schedule_summary import (
+    ScheduleSummary,
+    StoredSchedule,
+    read_schedule,
+    summarize_schedules,
+    without_removed,
+)
 from coord._records.set_summary import Overview, SetSummary, fold, summarize_sets, without_parts
 from coord._records.timetable import SCHEDULES, SERVING
 from coord.errors import UnstorableValue
@@ -81,7 +87,7 @@ class ScheduleIndex:
 
     def overview(self, jobs: list[JobSummary], now: float, *, complete: bool = False) -> Overview:
         """Return the jobs, schedules and pauses, with sets folded. A set's summary is cached until an item changes."""
-        schedules, pauses = self._read(complete)
+        schedules, pauses = self._read(now, complete)
         parts, others = self._split(jobs)
         state = schedules, parts, pauses
         known, sets, since = self._sets
@@ -100,7 +106,7 @@ class ScheduleIndex:
             self._jobs = jobs, parts, others
         return parts, others
 
-    def _read(self, complete: bool) -> tuple[list[StoredSchedule], list[Pause]]:
+    def _read(self, now: float, complete: bool) -> tuple[list[StoredSchedule], list[Pause]]:
         revision = self._store.revision
         known, schedules, pauses = self._stored
         if revision != known:
@@ -108,17 +114,20 @@ class ScheduleIndex:
             pauses = self.pauses(complete=complete)
             if complete:  # another thread may have overwritten the decoders' `is_complete`
                 self._stored = revision, schedules, pauses
-        return schedules, pauses
+        return without_removed(schedules, self._declared(), now), pauses
+
+    def _declared(self) -> Iterator[object]:
+        """Yield the distinct values of the SERVING keys. They are read only when the iteration starts."""
+        for _, value in self.serving():
+            yield value
 
     def summaries(self, jobs: list[JobSummary], now: float, *, complete: bool = False) -> list[ScheduleSummary]:
         """Summarize each schedule outside of sets. The result is cached until the store changes or a run is due."""
         state = self._store.revision, jobs, complete
         known, summaries, valid_until = self._last
         if state != known or now > valid_until:
-            # The workers of one release have equal values.
-            serving = map(_value, {self._store.value(key) for key in self._keys(SERVING)})
-            schedules, pauses = self._read(complete)
-            summaries = summarize_schedules(without_parts(schedules), jobs, now, pauses, serving)
+            schedules, pauses = self._read(now, complete)
+            summaries = summarize_schedules(without_parts(schedules), jobs, now, pauses, self._declared())
             first_due = min((summary.next for summary in summaries), default=math.inf)
             is_final = now <= first_due and self._schedules.is_complete and self._pauses.is_complete
             self._last = state, summaries, first_due if is_final else -math.inf

@@ -26,6 +26,7 @@ from coord._records.schedule_summary import (
     declared_in,
     read_schedule,
     summarize_schedules,
+    without_removed,
 )
 from coord._records.set_summary import (
     Overview,
@@ -245,10 +246,11 @@ def overview_of(store: JobSource, name: str | None, runs: dict[str, JobRuns]) ->
     except store.errors as error:  # a client's key may lack the permission for these prefixes
         store.warn(f"Paused and replaced schedules may be shown as overdue: {error}")
         pauses, serving = [], []
+    now = store.now()
+    stored = without_removed(stored, serving, now)
     if name is not None and any(one.name != name for one in stored):
         slots = slots_job(name)
         runs = runs | {slots: JobRuns([], store.holders(slots).get(slots))}
-    now = store.now()
     jobs = [job for one, its in runs.items() if (job := its.summary(one, now))]
     schedules = summarize_schedules(without_parts(stored), jobs, now, pauses, serving)
     return fold(jobs, schedules, pauses, summarize_sets(stored, jobs, pauses, now), now)

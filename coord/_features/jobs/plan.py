@@ -16,7 +16,8 @@ from coord.errors import CoordError
 
 #: Seconds between two renewals of the timetable's key by one process.
 RENEW_SECONDS = 21_600.0
-_DAY = 86_400.0
+#: Workers may be stopped for this many seconds without losing a missed run.
+_STOP_SECONDS_MAX = 400 * 86_400.0
 #: The config map accepts no TTL of a billion seconds or more.
 _TTL_MAX = 9e8
 #: If the timetable's key is deleted or replaced while a process is running, a due time of this age still runs.
@@ -25,6 +26,7 @@ _KEEP_PERIODS, _KEEP_SECONDS_MIN = 100, 600.0
 
 #: The value of the timetable's key: `when`, `tz`, `since`, `next`, `following` and `renewed`. If the run for
 #: `next` is meant to start later, `start` has that time. `first` is the due time that ran because of `immediately`.
+#: `undeclared` counts the hours for which workers have served without declaring the timetable.
 StoredTimetable = dict[str, Any]
 
 
@@ -57,12 +59,10 @@ def keep_seconds(timetable: Timetable) -> float:
 def key_ttl(stored: StoredTimetable, now: float) -> float:
     """Return the TTL of the timetable's config key.
 
-    The key lasts for two days or until one day after the next due time, whichever is later.
-
-    The key of a monthly job must outlast its workers. Otherwise the alert would not fire and a missed run would be
-    lost.
+    A TTL also runs while all workers are stopped, and a missed run is lost with the key. The TTL is therefore only the
+    last resort for a removed schedule: see `coord._features.jobs.undeclared`.
     """
-    return min(max(2 * _DAY, float(stored["next"] or now) - now + _DAY), _TTL_MAX)
+    return min(max(0.0, float(stored["next"] or now) - now) + _STOP_SECONDS_MAX, _TTL_MAX)
 
 
 def parse(value: object) -> StoredTimetable | None:

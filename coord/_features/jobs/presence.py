@@ -229,6 +229,10 @@ class Roster:
                     self._decoded[record.value] = known.get(record.value) or _read_page(value_of(record))
                 self._owners.setdefault(record.value, {})[owner] = _hash(owner)
 
+    def is_first(self) -> bool:
+        """Return whether this worker is the one of all live workers that does their common housekeeping."""
+        return all(self._owner < owner for owners in self._owners.values() for owner in owners)
+
     def rank(self, definition: str, penalty: int = NO_PENALTY) -> Place:
         """Return this worker's place in the order of a schedule, given its own penalty.
 

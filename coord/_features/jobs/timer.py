@@ -39,6 +39,7 @@ from coord._features.jobs.startup_log import StartupLog
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.jobs.threads import start_thread
 from coord._features.jobs.turn import State, Turn
+from coord._features.jobs.undeclared import UndeclaredTimetables
 from coord._features.jobs.withdrawals import Withdrawals
 from coord._features.locks.hold import Hold
 from coord._logs.logs import Log
@@ -134,6 +135,7 @@ class Timer:
         self._triggers: dict[str, Trigger] = {}
         self._roster = Roster(caller.owner)
         self._differences = Differences(self._roster, self._served)
+        self._undeclared = UndeclaredTimetables(caller, loop, self._roster)
         self._startup_log = StartupLog()
         self._announcer = Announcer(caller, loop, self._announcement, self._withdrawals.update)
         self._followed = {
@@ -353,6 +355,7 @@ class Timer:
         if self.may_run:
             self._startup_log.update(self._entries, self._loop.clock(), self._loop.wall_clock())
         self._withdrawals.update()
+        self._undeclared.update(self.may_run and bool(self._entries or self._feeds))
         if self._stuck:
             self._stuck = {name: checks for name, checks in self._stuck.items() if checks or name in self._checks}
         for problem, at in self._reported.copy().items():  # the oldest comes first

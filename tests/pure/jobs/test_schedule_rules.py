@@ -256,7 +256,7 @@ def test_records_are_kept_for_100_periods_within_limits(when, keep):
     assert keep_seconds(Timetable(when, "UTC")) == keep
 
 
-@pytest.mark.parametrize(("ahead", "ttl"), [(-DAY, 2 * DAY), (DAY, 2 * DAY), (30 * DAY, 31 * DAY), (40 * YEAR, 9e8)])
+@pytest.mark.parametrize(("ahead", "ttl"), [(-DAY, 400 * DAY), (30 * DAY, 430 * DAY), (40 * YEAR, 9e8)])
 def test_the_key_outlasts_the_next_due_time(ahead, ttl):
     assert key_ttl({"next": T + ahead}, T) == ttl
 

@@ -11,7 +11,9 @@ import pytest
 
 import coord
 import coord.aio
+from coord._features.calls.caller import caller_of
 from coord._features.jobs.once import records
+from coord._features.jobs.undeclared import count_hour
 from coord._records.timetable import Timetable, period_key
 from real.conformance.holds import catch_up, sync
 from support.overdue_schedules import LONG_PERIOD, key_after_outage
@@ -63,6 +65,19 @@ def test_only_the_newest_missed_due_time_runs_and_an_older_one_can_be_backfilled
     assert [record.state for record in records(sync(here).config, name)] == ["done", "done"]
     with pytest.raises(ValueError, match="time zone"):
         job(due=datetime(2026, 1, 1))
+    here.stop()
+
+
+def test_a_timetable_outlasts_a_year_unless_workers_serve_without_it(here, name):
+    path, config = Timetable(LONG_PERIOD, "UTC").path(name), sync(here).config
+    removed, value = key_after_outage(f"{name}-removed")
+    config.put(removed, value, ttl=86_400)
+    here.schedule(name, LONG_PERIOD)(lambda: None)
+    assert until(lambda: config.entry(path), "the timetable").expires > 399 * 86_400
+    for hour in range(49):
+        assert removed in config
+        count_hour(caller_of(sync(here)), hour, time.time())
+    assert removed not in config and path in config
     here.stop()
 
 

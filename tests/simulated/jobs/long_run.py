@@ -24,15 +24,13 @@ from simulated.jobs.deployment import DAY, HOUR, MINUTE, Deployment, utc
 START = utc("2026-01-20 14:00")
 #: Faults happen this long after a whole second: after the runs that were due, and before the next ones.
 _PHASE = 0.75
-#: The seconds for which all workers are down, whether their members stay up, and whether the newest due time runs
-#: afterwards. A timetable's key that is about to be due expires after two days of cluster time, which stops while all
-#: members are down.
+#: The seconds for which all workers are down, and whether their members stay up.
 _OUTAGES = [
-    (10 * MINUTE, True, True),
-    (DAY - 30, False, True),  # the same times of day come again, while their records exist
-    (30 * HOUR, True, True),
-    (3 * DAY, True, False),
-    (3 * DAY, False, True),
+    (10 * MINUTE, True),
+    (DAY - 30, False),  # the same times of day come again, while their records exist
+    (30 * HOUR, True),
+    (3 * DAY, True),
+    (3 * DAY, False),
 ]
 #: The time after the outages has this many parts, each with a restart or a change of leader. Memory is compared between
 #: the last two sets of `_SAMPLES` parts.
@@ -109,14 +107,14 @@ class _LongRun:
         self.operated += end - start
         self._check({job.name: job.between(start, end) for job in self._jobs})
 
-    def outage(self, seconds, members_stay, catches_up):
+    def outage(self, seconds, members_stay):
         site, start = self._site, self._checked
         site.outage(start + seconds, members_stay=members_stay)
         site.group.leader()
         site.run_until(math.ceil(site.now) + 2 + _PHASE)
         self.declare(site.names)
         site.group.run(0.2)
-        self._check({job.name: job.between(start, site.now)[-1:] if catches_up else [] for job in self._jobs})
+        self._check({job.name: job.between(start, site.now)[-1:] for job in self._jobs})
 
     def disturb(self, number):
         """Change the leader or restart a worker. Worker "a" keeps running, so that a leak would accumulate there."""

@@ -159,17 +159,6 @@ def test_a_restart_during_a_rolling_deployment_does_not_cancel_a_retry(site):
     assert seconds(site) == [HOUR, HOUR]
 
 
-def test_the_key_of_a_removed_timetable_expires_a_day_after_its_next_due_time(single):
-    single.declare("0 0 10 * *")
-    single.run_until(NOON + 5)
-    single.restart()
-    single.declare("0 0 20 * *")
-    single.skip_to(utc("2026-06-10 23:00"))
-    assert len(single.timetables()) == 2
-    single.skip_to(utc("2026-06-11 01:00"))
-    assert [timetable["when"] for timetable in single.timetables()] == ["0 0 20 * *"]
-
-
 # -- outages
 
 

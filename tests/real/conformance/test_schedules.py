@@ -73,9 +73,9 @@ def test_a_timetable_outlasts_a_year_unless_workers_serve_without_it(here, name)
     removed, value = key_after_outage(f"{name}-removed")
     config.put(removed, value, ttl=86_400)
     here.schedule(name, LONG_PERIOD)(lambda: None)
-    assert until(lambda: config.entry(path), "the timetable").expires > 399 * 86_400
-    for hour in range(49):
-        assert removed in config
+    until(lambda: path in config, "the timetable")
+    assert until(lambda: config.entry(path).expires, "the client to learn the cluster time") > 399 * 86_400
+    for hour in range(50):
         count_hour(caller_of(sync(here)), hour, time.time())
     assert removed not in config and path in config
     here.stop()

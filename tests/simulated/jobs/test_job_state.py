@@ -76,8 +76,8 @@ def test_a_removal_spares_a_run_that_starts_after_its_checks(single, monkeypatch
     job = single["a"].once("job", key="monday")(lambda: None)
     job()
     tuesday = single["a"].once("job", key="tuesday")(lambda: None)
-    find_job = operations.find_job
-    monkeypatch.setattr(operations, "find_job", lambda *arguments: (find_job(*arguments), tuesday())[0])
+    list_jobs = operations.list_jobs
+    monkeypatch.setattr(operations, "list_jobs", lambda *arguments: (list_jobs(*arguments), tuesday())[0])
     with pytest.raises(coord.CoordError, match="still in use"):
         operations.remove(store(single), "job")
     assert single["a"].config["coord/once-newest/job"] == "tuesday" and tuesday.run().outcome == "done"

@@ -9,6 +9,7 @@ from coord._features.calls.caller import caller_of
 from coord._features.jobs import operations
 from coord._features.jobs.listing import list_jobs
 from coord._features.jobs.undeclared import count_hour
+from simulated.jobs.clients import ClientDeployment
 from simulated.jobs.deployment import DAY, HOUR, MINUTE, NOON, utc
 from simulated.jobs.shortcuts import seconds, store
 
@@ -72,11 +73,12 @@ def test_a_schedule_without_workers_is_hidden_but_kept(single, when, end):
     assert not is_listed(single) and single.timetables()
 
 
-def test_a_schedule_whose_run_hangs_for_days_is_neither_hidden_nor_deleted(single):
-    single.declare(DAILY, work=lambda run: single.group.run(DAY))
-    single.run_through([NOON + HOUR])
-    serve(single, 50)
-    assert single.timetables()[0]["renewed"] < NOON + HOUR and is_listed(single)
+def test_a_schedule_whose_run_hangs_for_days_is_neither_hidden_nor_deleted():
+    with ClientDeployment(NOON + 1, members=1) as site:  # only these workers give a run its own thread
+        site.declare(DAILY, work=lambda run: site.group.run(DAY))
+        site.run_through([NOON + HOUR])
+        serve(site, 50)
+        assert site.timetables()[0]["renewed"] < NOON + HOUR and is_listed(site)
 
 
 def test_a_schedule_is_new_after_workers_have_served_for_two_days_without_it(site):

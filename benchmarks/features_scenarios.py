@@ -50,7 +50,7 @@ def workers(bench: Bench, n: int) -> None:
 
     def declare(here: coord.Coordinator) -> None:
         here.on_leader(lambda leadership: leadership.stopping.wait())
-        here.schedule("nightly", NEVER)(nothing)
+        here.schedule("nightly", NEVER, tz="UTC")(nothing)
         here.config.watch("flags/", callback=nothing)
 
     with bench.timed("start, per worker", n):
@@ -295,7 +295,7 @@ def schedules(bench: Bench, n: int) -> None:
 
     def declare(here: coord.Coordinator) -> None:
         for name in names:
-            here.schedule(name, "0 0 1 1 *", immediately=True)(job)
+            here.schedule(name, "0 0 1 1 *", tz="UTC", immediately=True)(job)
 
     with bench.timed("start and run, per schedule", n):
         started = [bench.worker(declare) for _ in range(2)]
@@ -338,7 +338,7 @@ def once_names(bench: Bench, n: int) -> None:
 def schedule_sets(bench: Bench, n: int) -> None:
     """A schedule set has n items."""
     ran: list[str] = []
-    reports = bench.here.schedule_set("reports")(lambda item: ran.append(item))
+    reports = bench.here.schedule_set("reports", tz="UTC")(lambda item: ran.append(item))
     bench.repeat("set", lambda number: reports.set(f"{bench.prefix}{number}", NEVER), n)
     bench.repeat("set, unchanged", lambda number: reports.set(f"{bench.prefix}1", NEVER))
     bench.repeat("items, per item", lambda number: reports.items(), 2, n)

@@ -26,10 +26,10 @@ class Worker:
     def start(self, is_set: bool, count: int, when: str) -> None:
         """Declare the set, or `count` ordinary schedules, and join the group."""
         if is_set:
-            self._reports = self._here.schedule_set("reports")(self._record)
+            self._reports = self._here.schedule_set("reports", tz="UTC")(self._record)
         else:
             for item in map(str, range(count)):
-                self._here.schedule(f"report-{item}", when)(lambda item=item: self._record(item))
+                self._here.schedule(f"report-{item}", when, tz="UTC")(lambda item=item: self._record(item))
         self._here.start()
 
     def fill(self, count: int, when: str) -> None:

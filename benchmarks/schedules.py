@@ -166,7 +166,7 @@ def kills() -> None:
 
 def declare(here: coord.Coordinator, count: int, when: str | float, job: Callable[..., None]) -> None:
     for number in range(count):
-        here.schedule(f"job-{number}", when)(job)
+        here.schedule(f"job-{number}", when, tz="UTC")(job)
     until(lambda: len(here.config.keys("coord/schedule/")) == count, "the keys of the timetables")
 
 

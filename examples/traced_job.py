@@ -24,7 +24,7 @@ with coord.from_env(data_dir="shared") as here:
         with tracer.start_as_current_span(work.name, attributes={"work.kind": work.kind, "work.worker": here.name}):
             yield
 
-    @here.schedule("reports/yearly", "@yearly")
+    @here.schedule("reports/yearly", "@yearly", tz="UTC")
     def send_report(due: datetime) -> None:
         get_current_span().set_attribute("job.due", due.isoformat())
         here.config["reports/last"] = due.year

@@ -9,6 +9,7 @@ import runpy
 import sys
 
 from support.checkout import ROOT
+from support.utc import use_utc
 
 COMMANDS = {
     "full": "all tests, including the slow ones, in parts of at most 30 minutes",
@@ -81,6 +82,7 @@ def main() -> int:
         return 2
     # Prefer the checkout to an installed coord.
     sys.path.insert(0, str(ROOT))
+    use_utc()
     del sys.argv[1]
     runpy.run_module(_MODULES[name], run_name="__main__", alter_sys=True)
     return 0

@@ -21,6 +21,7 @@ from coord.transports.zeromq import ZeroMQTransport
 from support import depth, durations, leaks, logged_errors, parallelism, server_starts, skips, windows
 from support.checkout import TESTS
 from support.sample_sizes import EXAMPLES, USUAL_EXAMPLES, examples
+from support.utc import use_utc
 from support.waiting import MAX_WAIT
 
 # A busy machine can make any test slow, so there are no deadlines. Examples are fixed, so that a failure is
@@ -58,6 +59,7 @@ if os.environ.pop("PYTHONDONTWRITEBYTECODE", ""):
     _COMPILED = os.environ["PYTHONPYCACHEPREFIX"] = tempfile.mkdtemp(prefix="coord-test-compiled-")
 # The tests may run in a container, where every single-member group would log a warning, or refuse to start.
 os.environ["COORD_SINGLE_MACHINE"] = "1"
+use_utc()
 # Many tests bind a socket in `tmp_path`. Under the TMPDIR of macOS, its path would exceed the limit of 103 bytes.
 if sys.platform == "darwin":
     os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", "/tmp")

@@ -24,6 +24,7 @@ from coord._features.jobs import once as jobs
 from coord._features.jobs import schedule as schedules
 from coord._features.jobs.once import NO_KEY, JobDecorator
 from coord._features.jobs.project_zone import DEFAULT_ZONE
+from coord._features.jobs.records import DEFAULT_KEEP
 from coord._features.jobs.sets.definition import ItemSchedule, SetDefinition
 from coord._features.jobs.sets.handle import ScheduleSet
 from coord._features.locks import closing
@@ -556,7 +557,7 @@ class Coordinator:
         timeout: float | timedelta | None = -1,
         attempts: int | None = None,
         retry: float | timedelta = 60.0,
-        keep: float | timedelta = 172_800.0,
+        keep: float | timedelta = DEFAULT_KEEP,
         time_limit: float | timedelta | None = None,
         lock_delay: float | timedelta | None = None,
         fenced: bool = False,
@@ -597,6 +598,9 @@ class Coordinator:
             continues only for the machine that recorded the failure.
         keep: seconds for which the records of explicit keys and of the last 1,000 periods are kept. The current
             period's record does not expire. If `retry` is longer, records are kept for `retry` seconds instead.
+            If you omit `keep`, a call that finds its explicit key done renews the record, at most every 12 hours. The
+            key then never runs again while it is called at least every 36 hours. A failed renewal does not fail the
+            call. If you pass `keep`, calls do not renew such a record, so the key runs again after that time.
         time_limit: seconds after which a run loses the job's lock and is recorded as failed. The function is not
             interrupted, so a later run may overlap it. The call raises LockLost when the function returns.
         lock_delay: seconds that the job's lock stays unavailable after its worker is lost. See `lock`.
@@ -604,7 +608,7 @@ class Coordinator:
 
         With `lock_per_key`, a run holds the lock "once:NAME" in shared mode, and "once:NAME/!/key=KEY" exclusively.
         `hold` is the hold of the key's lock, and the metrics count all such locks under the name "once-key:*". A key
-        that is done or has no attempts left cannot run again until `keep` has passed. Use a new key, or raise
+        that is done or has no attempts left cannot run again until its record has expired. Use a new key, or raise
         `attempts` for a key that has none left. A pause or a removal applies to the whole job, not to one key. Calls
         during a pause are not queued. After a removal, completed keys can run again.
 
@@ -630,7 +634,7 @@ class Coordinator:
             fenced=fenced,
         )
 
-    @guesses.usage('@here.schedule("name", "0 2 * * *")')
+    @guesses.usage('@here.schedule("name", "0 2 * * *", tz="UTC")')
     def schedule(
         self,
         name: str,
@@ -659,7 +663,8 @@ class Coordinator:
 
         when: a five-field cron expression, or an interval of at least 1 second, aligned to the Unix epoch.
         tz: the IANA name of the time zone, such as "Europe/Berlin", a `ZoneInfo`, a pytz zone, or `datetime.UTC`.
-            With the Django plugin, it is required if `when` would have other due times in the project's TIME_ZONE.
+            It is required if `when` would have other due times in the process's zone than in UTC. With the Django
+            plugin, the project's TIME_ZONE counts instead. With the Celery plugin, Celery's `timezone` counts too.
             Intervals ignore it. If the system has no time zone database, zones other than UTC need the tzdata package.
         grace: how many seconds after a due time a run or retry may still start. None means until the next due time.
         attempts: the maximum number of starts per due time, including those of workers that died. None means no limit.
@@ -684,11 +689,12 @@ class Coordinator:
         `0 9 1 * MON` runs on the first of each month and on every Monday. If either field starts with `*`, as in `*/2`,
         a day must match both. For the first Monday, use `0 9 * * MON#1`.
 
-        If the same function is declared again with the same timetable, as in an application factory, it replaces the
-        old function with a warning. `replace=True` suppresses the warning. To run a function on two schedules, register
-        the undecorated function under two names. A function from another source file is never the same function.
+        Declaring a name again needs `replace=True`, because a loop would otherwise keep only its last function. There
+        are two exceptions, both for the same timetable. You may pass the very same function again. In a test, in a
+        notebook, or when its module is executed again, a function also replaces one with the same name and source file.
+        To run a function on two schedules, register the undecorated function under two names.
 
-        Raises ConfigurationError for an invalid argument, or if the name has another schedule and `replace` is false.
+        Raises ConfigurationError for an invalid argument, or if the name is already declared and `replace` is false.
         Raises TypeError if the function has other required parameters, or is a coroutine or generator function.
         """
         return schedules.schedule(

@@ -17,6 +17,7 @@ from coord._features.callables import Name
 from coord._features.calls.local_view import LocalView
 from coord._features.calls.status import Member, Status
 from coord._features.jobs.project_zone import DEFAULT_ZONE
+from coord._features.jobs.records import DEFAULT_KEEP
 from coord._features.jobs.sets.definition import SetDefinition
 from coord._features.locks import closing
 from coord._features.locks.hold import Hold
@@ -444,7 +445,7 @@ class Coordinator:
         timeout: float | timedelta | None = -1,
         attempts: int | None = None,
         retry: float | timedelta = 60.0,
-        keep: float | timedelta = 172_800.0,
+        keep: float | timedelta = DEFAULT_KEEP,
         time_limit: float | timedelta | None = None,
         lock_delay: float | timedelta | None = None,
         fenced: bool = False,
@@ -472,7 +473,7 @@ class Coordinator:
             fenced=fenced,
         )
 
-    @guesses.usage('@here.schedule("name", "0 2 * * *")')
+    @guesses.usage('@here.schedule("name", "0 2 * * *", tz="UTC")')
     def schedule(
         self,
         name: str,

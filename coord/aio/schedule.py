@@ -18,6 +18,7 @@ from traceback import walk_tb
 from typing import TYPE_CHECKING, Any
 
 from coord._features.callables import Decorated
+from coord._features.elections.redeclared import Declaration
 from coord._features.jobs.definition import Schedule
 from coord._features.jobs.records import JobRun, check_flag
 from coord._features.jobs.schedule import INJECTED, declare
@@ -143,7 +144,7 @@ def schedule(
 
         bridge.callbacks.bind()
         decorated = function.wrap(call, run, **async_methods(bridge, declared.job.controls, function.label))
-        declare(declared, function, decorated, replace)
+        declare(declared, function, Declaration(fn), decorated, replace)
         return decorated
 
     return decorate

@@ -18,22 +18,26 @@ from __future__ import annotations
 import hashlib
 import sys
 from contextlib import suppress
-from datetime import datetime, tzinfo
+from datetime import UTC, datetime, tzinfo
+from functools import partial
 from typing import Any
 
 from celery import signals
 from celery.beat import Scheduler
 from celery.utils.imports import import_from_cwd, symbol_by_name
 from celery.utils.log import get_logger
+from celery.utils.time import timezone
 
 import coord.aio
 from coord._consensus.machine.commands import KEY_BYTES_MAX
-from coord._features.calls.caller import caller_of
+from coord._features.calls.caller import Caller, caller_of
 from coord._features.coordinator import Coordinator
 from coord._features.elections.election import Election, current_leadership
 from coord._features.elections.leadership import Leadership
+from coord._features.jobs.definition import DECLARED
+from coord._features.jobs.project_zone import CELERY_ZONE, check_zone
 from coord.contrib._plugin import Handle, restartable, serve_in_background
-from coord.errors import CoordError, LeadershipLost, QuotaExceeded
+from coord.errors import ConfigurationError, CoordError, LeadershipLost, QuotaExceeded
 
 _logger = get_logger("celery.beat")
 
@@ -49,11 +53,14 @@ def serve(app: Any, here: Handle | str) -> None:
 
     The work starts once the worker has connected to its broker.
 
+    A cron expression needs `tz` if it would have other due times in Celery's `timezone`. If that zone is already known,
+    the declaration or this call raises ConfigurationError. Otherwise, the worker exits with that error when it starts.
+
     here: a result of `coord.from_env` or `coord.open`, or its import path, such as "coordination:here". Raises
         TypeError for any other object.
     """
     if not isinstance(here, str):
-        restartable(here)
+        _use_zone(app, caller_of(restartable(here)))
     started: list[Coordinator] = []
 
     def on_setup(instance: Any, **details: object) -> None:
@@ -62,12 +69,16 @@ def serve(app: Any, here: Handle | str) -> None:
             # been imported has declared no work to warn about, and `on_ready` reports a wrong path.
             with suppress(Exception):
                 found = symbol_by_name(here, imp=lambda name, **options: sys.modules[name])
-                caller_of(restartable(found)).serving.awaits_broker = True
+                caller = caller_of(restartable(found))
+                caller.serving.awaits_broker = True
+                _use_zone_or_exit(app, caller)
 
     def on_ready(sender: Any, **details: object) -> None:
         if sender.app is app:
-            started.append(restartable(_imported(here)))
-            caller = caller_of(started[-1])
+            coordinator = restartable(_imported(here))
+            caller = caller_of(coordinator)
+            _use_zone_or_exit(app, caller)
+            started.append(coordinator)
             caller.serving.suspend("")
             serve_in_background(caller)
             caller.serving.awaits_broker = False
@@ -85,6 +96,31 @@ def serve(app: Any, here: Handle | str) -> None:
     signals.worker_ready.connect(on_ready, weak=False)
     signals.worker_shutting_down.connect(on_shutting_down, weak=False)
     signals.worker_shutdown.connect(on_shutdown, weak=False)
+
+
+def _use_zone(app: Any, caller: Caller) -> None:
+    """Check the existing and later schedules against the zone of `app`. Raises ConfigurationError."""
+    CELERY_ZONE.set(caller, partial(_zone_of, app))
+    for schedule in list(DECLARED.get(caller).values()):
+        check_zone(caller, schedule.timetable, schedule.tz, may_configure=False)
+
+
+def _use_zone_or_exit(app: Any, caller: Caller) -> None:
+    try:
+        _use_zone(app, caller)
+    except ConfigurationError as error:
+        raise SystemExit(str(error)) from error  # Celery would only log another exception, and run without schedules
+
+
+def _zone_of(app: Any, may_configure: bool) -> tzinfo:
+    if app.configured or may_configure:
+        name = app.conf.timezone
+    else:
+        # Reading a setting would load the configuration, and later handlers of on_after_configure would never run.
+        # Celery keeps `in` and `setdefault` lazy.
+        changes = app.conf.changes
+        name = changes.setdefault("timezone") if "timezone" in changes else None
+    return timezone.get_timezone(name) if name else UTC
 
 
 def _imported(here: object) -> Any:

@@ -1,4 +1,4 @@
-"""Decides when a hook replaces an earlier one, which happens only in tests, reloads and notebooks.
+"""Decides when a hook or a schedule replaces an earlier one, which happens only in tests, reloads and notebooks.
 
 A candidate's `on_elected` function is replaced by a redeclaration of the same function. In addition, a factory may
 create a new candidate in each test. So inside `coord.testing.in_memory`, declaring a function as a hook again removes
@@ -31,14 +31,14 @@ _BLOCKS: CallerVar[_Blocks] = CallerVar(_Blocks, per_lifetime=False)
 
 
 class Declaration:
-    """One declaration of the application's function as a hook."""
+    """One declaration of the application's function as a hook, a schedule or a schedule set."""
 
     def __init__(self, hook: Callable[..., object]) -> None:
         self.function = hook.function if isinstance(hook, AsyncHook) else hook
         self.source = source_of(self.function)
 
     def replaces(self, older: Declaration, caller: Caller) -> bool:
-        """Return whether this declaration takes the place of `older`, on the same candidate."""
+        """Return whether this declaration takes the place of `older`, on the same candidate or schedule."""
         if self.source != older.source:
             return False  # even in a test, or the application would fail only in production
         if older.source.is_reloaded_in(self.source):

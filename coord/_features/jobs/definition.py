@@ -72,7 +72,9 @@ class Schedule:
         """Validate the arguments. See `JobSettings` for the `options`."""
         self.name = check_name(name, "job", NAME_BYTES_MAX)
         self.timetable = Timetable(in_seconds(when, "when"), zone_name(tz))
-        check_zone(caller, self.timetable, tz)
+        #: The argument, which may be `DEFAULT_ZONE`.
+        self.tz = tz
+        check_zone(caller, self.timetable, tz, may_configure=False)
         if problem := self.timetable.oversized_step():
             raise ConfigurationError(f"Schedule {self.name!r} would run more often than intended. {problem}")
         grace, jitter = in_seconds(grace, "grace"), in_seconds(jitter, "jitter")

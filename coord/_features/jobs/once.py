@@ -28,6 +28,7 @@ from coord._features.jobs.invocation import JobInvocation, count, declare
 from coord._features.jobs.key_history import KeyHistory
 from coord._features.jobs.records import (
     BUSY,
+    DEFAULT_KEEP,
     DONE,
     GIVEN_UP,
     KEEP_SECONDS,
@@ -276,7 +277,7 @@ class JobSettings:
         timeout: float | timedelta | None = -1,
         attempts: int | None = None,
         retry: float | timedelta = RETRY_SECONDS,
-        keep: float | timedelta = KEEP_SECONDS,
+        keep: float | timedelta = DEFAULT_KEEP,
         backoff: bool = False,
         time_limit: float | timedelta | None = None,
         lock_delay: float | timedelta | None = None,
@@ -290,7 +291,8 @@ class JobSettings:
         if on_busy not in (None, "skip", "wait"):
             raise ConfigurationError(f'on_busy={on_busy!r} is invalid. Pass "skip" or "wait".')
         timeout, time_limit = in_seconds(timeout), in_seconds(time_limit, "time_limit")
-        retry, keep = in_seconds(retry, "retry"), in_seconds(keep, "keep")
+        self._renews = keep is DEFAULT_KEEP
+        retry, keep = in_seconds(retry, "retry"), KEEP_SECONDS if self._renews else in_seconds(keep, "keep")
         timeout_seconds(timeout, 0.0)
         if attempts is not None:
             check_number("attempts", attempts, 1, _ATTEMPTS_MAX)
@@ -346,6 +348,7 @@ class JobSettings:
         period = period._replace(
             is_scheduled=self._is_scheduled,
             has_own_lock=self._lock_per_key,
+            renews=self._renews,
             is_resumable=not function.takes("hold"),
             grace_end=grace_end,
             next_start=next_start,

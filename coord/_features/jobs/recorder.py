@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections import deque
 from contextlib import suppress
+from functools import cache
 
 from coord._features.jobs import rules
 from coord._features.jobs.cut_off import CutOffRuns
@@ -33,11 +34,12 @@ class RunRecorder:
 
     def is_done(self) -> bool:
         """Return whether the period is known to be done, without taking the lock. May renew its record."""
-        check = self._check()
+        read = cache(self._store.read)
+        check = self._check(read)
         if self._history is not None and not check.key_reused:
             self._history.accept(self._period.name, self._period.key)
         if check.done:
-            self._renew(check)
+            self._renew(check, read)
         return check.done
 
     def begin(self, reported: deque[str] | None = None) -> str:
@@ -50,7 +52,7 @@ class RunRecorder:
         while True:
             start = rules.begin(period, store.read, store.name, store.now(), store.host)
             if isinstance(start, str):
-                self._renew(self._check())
+                self._renew(self._check(store.read), store.read)
                 if start == GIVEN_UP:
                     cut_off.on_given_up()
                 return start
@@ -92,15 +94,15 @@ class RunRecorder:
                 raise
             self.end(failure, now, extra)  # a parallel run has started another period
 
-    def _check(self) -> rules.Check:
-        return rules.check(self._period, self._store.read, self._store.now(), self._key_use)
+    def _check(self, read: rules.Read) -> rules.Check:
+        return rules.check(self._period, read, self._store.now(), self._key_use)
 
-    def _renew(self, check: rules.Check) -> None:
+    def _renew(self, check: rules.Check, read: rules.Read) -> None:
         if check.key_reused and (self._history is None or self._history.reject(self._period.name, self._period.key)):
             self._store.warn(rules.key_reused_warning(self._period))
-        if check.renewal is not None:
-            with suppress(*self._store.errors):  # the outcome stays the same, and the next call repeats the renewal
-                self._store.commit(check.renewal)
+        with suppress(*self._store.errors):  # the outcome stays the same, and the next call repeats the renewal
+            if (renewal := check.renewal or rules.key_renewal(self._period, read, self._store.now())) is not None:
+                self._store.commit(renewal)
 
 
 def record_cancellation(store: JobStore, path: str, started: RunRecord, failure: rules.Failure) -> None:

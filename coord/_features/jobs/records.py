@@ -34,6 +34,14 @@ SURVIVOR_TTLS = 3
 _KEY_BYTES_MAX = 200
 
 
+class _Omitted(float):
+    pass
+
+
+#: The default of `keep`. Unlike an explicit value, with which programs throttle, it lets calls renew a record.
+DEFAULT_KEEP: float = _Omitted(KEEP_SECONDS)
+
+
 @dataclass(slots=True, frozen=True)
 class JobRun:
     """The result of calling a job."""

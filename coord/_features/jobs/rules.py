@@ -44,6 +44,8 @@ Read = Callable[[str, bool], tuple[Any, int]]
 _TTL_MIN = 0.001
 #: A key counts as still in use if it is called again within this fraction of `keep` after it was superseded.
 _ABSENCE = 0.25
+#: The record of an explicit key is renewed once this fraction of its TTL has passed.
+_RENEWAL = 0.25
 #: A growing retry delay stops at this many seconds.
 _BACKOFF_SECONDS_MAX = 3600.0
 #: The TTL of the answer to a trigger, in case its requester has died.
@@ -111,6 +113,8 @@ class Period(NamedTuple):
     grace_end: float = math.inf
     #: When the schedule's next run replaces this one. Only for display.
     next_start: float = math.inf
+    #: Whether a call that finds its explicit key done renews the record. See `key_renewal`.
+    renews: bool = False
 
     def delay(self, tries: int) -> float:
         """Return the retry delay in seconds if attempt number `tries` fails."""
@@ -192,6 +196,26 @@ def check(period: Period, read: Read, now: float, key_use: KeyUse = KeyUse.NEW) 
     update = Update({period.path: revision, NEWEST + period.name: newest_revision}, [Put(period.path, renewed.stored)])
     _replace_newest(period, _read_newest(period, read, newest), update, now)
     return Check(done, update)
+
+
+def key_renewal(period: Period, read: Read, now: float) -> Update | None:
+    """Return the update that restarts the TTL of an explicit key that is done, or None if no renewal is due.
+
+    The caller does not need to hold the job's lock.
+    """
+    if not (period.explicit and period.renews):
+        return None
+    record, revision = _read_record(period, read, linearizable=False)
+    ttl = max(period.ttl, record.keep or 0.0)  # an earlier deployment may have promised more
+    # The TTL runs even if the last writer's clock was ahead, so a time in the future must not postpone the renewal.
+    if record.state != DONE or abs(now - (record.changed or record.last_change)) < _RENEWAL * ttl:
+        return None
+    newest, newest_revision = read(NEWEST + period.name, False)
+    if newest == period.key:
+        return None  # the current period's record has no TTL
+    renewed = _touched(record, revision, now).updated(changed=now, keep=ttl)
+    revisions = {period.path: revision, NEWEST + period.name: newest_revision}
+    return Update(revisions, [Put(period.path, renewed.stored, ttl)])
 
 
 def key_reused_warning(period: Period) -> str:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from coord._features.callables import Decorated
 from coord._features.calls.caller import Caller, CallerVar
+from coord._features.elections.redeclared import Declaration
 from coord._features.jobs.controls import SCHEDULE_NAMES
 from coord._features.jobs.definition import DECLARED, Schedule
 from coord._features.jobs.invocation import JOB_NAMES
@@ -19,22 +20,18 @@ from coord._features.jobs.once import JobDecorator, execute
 from coord._features.jobs.records import JobRun, check_flag
 from coord._features.jobs.sets.definition import SETS, SetDefinition
 from coord._features.jobs.timer import TIMER, refresh
-from coord._features.sources import source_of
 from coord._features.usage.arguments import NAME_BYTES_MAX, check_name
-from coord._logs.logs import Log
 from coord.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from coord._client.loop import Loop
 
-_log = Log("coord.jobs")
-
 
 #: The parameters that a scheduled function may ask for.
 INJECTED = "due", "hold"
 _ACTIVITY = "schedules"
-#: By name, the source file of the function of each schedule and set.
-_FILES: CallerVar[dict[str, str]] = CallerVar(dict, per_lifetime=False)
+#: By name, the function of each schedule and set.
+_DECLARATIONS: CallerVar[dict[str, Declaration]] = CallerVar(dict, per_lifetime=False)
 
 
 def schedule(
@@ -59,13 +56,13 @@ def schedule(
             return declared.job.result_of_call(function, run(*arguments, **keywords))
 
         decorated = function.wrap(call, run, **declared.job.controls.methods())
-        declare(declared, function, decorated, replace)
+        declare(declared, function, Declaration(fn), decorated, replace)
         return decorated
 
     return decorate
 
 
-def declare(declared: Schedule, function: Decorated, job: Any, replace: bool) -> None:
+def declare(declared: Schedule, function: Decorated, declaration: Declaration, job: Any, replace: bool) -> None:
     """Register `function` with the timer. It stays scheduled after each restart and in forked children.
 
     `job` is the decorator's result, which has inherited the attributes of the function.
@@ -82,16 +79,14 @@ def declare(declared: Schedule, function: Decorated, job: Any, replace: bool) ->
     schedules = DECLARED.get(declared.caller)
     SCHEDULE_NAMES.set(declared.caller, schedules.keys())
     other = None if replace else schedules.get(declared.name)
-    # The same code may run twice, as in an application factory, or in a script that is also imported.
     if other is not None and (other.path, other.function.label) != (declared.path, function.label):
         raise ConfigurationError(
             f"Schedule {declared.name!r} is declared twice. It already runs {other.function.label} with "
             f"when={other.timetable.when!r} and tz={other.timetable.tz!r}. Give each schedule its own name, or pass "
             "replace=True."
         )
-    file = source_of(job).file
     if other is not None:
-        _check_same_file(declared.caller, declared.name, function, file)
+        _check_redeclaration(declared.caller, declared.name, declaration)
     if inner := vars(job).get("_schedule_name"):
         # The inner job would find its own due time done, and the outer one would record a success without any work.
         raise TypeError(
@@ -99,17 +94,13 @@ def declare(declared: Schedule, function: Decorated, job: Any, replace: bool) ->
             "second schedule, pass the undecorated function to `schedule` under another name."
         )
     vars(job)["_schedule_name"] = declared.name
-    _FILES.get(declared.caller)[declared.name] = file
+    _DECLARATIONS.get(declared.caller)[declared.name] = declaration
     declared.function, schedules[declared.name] = function, declared
-    if other is not None:
-        _log.warning(
-            "Schedule %r was declared again. The new function %s replaces the old one.", declared.name, function.label
-        )
     _notify_timer(declared.caller, declared.name)
 
 
-def declare_set(declared: SetDefinition, function: Decorated, file: str) -> None:
-    """Like `declare`, for a set. `file` is the source file of the function."""
+def declare_set(declared: SetDefinition, function: Decorated, declaration: Declaration) -> None:
+    """Like `declare`, for a set."""
     try:
         function.prepare(("item",), {})
     except TypeError as error:
@@ -125,18 +116,21 @@ def declare_set(declared: SetDefinition, function: Decorated, file: str) -> None
             "of a set, pass replace=True."
         )
     if other is not None:
-        _check_same_file(declared.caller, declared.name, function, file)
-    _FILES.get(declared.caller)[declared.name] = file
+        _check_redeclaration(declared.caller, declared.name, declaration)
+    _DECLARATIONS.get(declared.caller)[declared.name] = declaration
     declared.function = function
     sets[declared.name] = declared
     _notify_timer(declared.caller, declared.name)
 
 
-def _check_same_file(caller: Caller, name: str, function: Decorated, file: str) -> None:
-    if (older := _FILES.get(caller).get(name, file)) != file:
+def _check_redeclaration(caller: Caller, name: str, declaration: Declaration) -> None:
+    """Raise ConfigurationError unless dropping the function of the schedule or set `name` loses no work."""
+    older = _DECLARATIONS.get(caller).get(name, declaration)
+    if declaration.function != older.function and not declaration.replaces(older, caller):
         raise ConfigurationError(
-            f"{name!r} is declared twice. It already runs {function.label} from {older}, which the function from "
-            f"{file} would replace. Give each schedule and set its own name, or pass replace=True."
+            f"{name!r} is declared twice. It already runs {older.source.name} from {older.source.file}, which another "
+            f"function from {declaration.source.file} would replace. Give each schedule and set its own name, or pass "
+            "replace=True."
         )
 
 
@@ -146,7 +140,7 @@ def unschedule(caller: Caller, name: str) -> bool:
     if DECLARED.get(caller).pop(name, None) is None and SETS.get(caller).pop(name, None) is None:
         return False
     JOB_NAMES.get(caller).pop(name, None)
-    _FILES.get(caller).pop(name, None)
+    _DECLARATIONS.get(caller).pop(name, None)
     if caller.loop is not None:
         _notify_timer(caller, name)
     elif not DECLARED.get(caller) and not SETS.get(caller):

@@ -10,6 +10,9 @@ import pytest
 
 import coord
 import coord.aio
+from coord._features.calls.caller import caller_of
+from coord._features.jobs.definition import DECLARED
+from coord._features.jobs.sets.definition import SETS
 from coord._process import frameworks
 from support.node_group import STEADY
 from support.waiting import until
@@ -128,7 +131,37 @@ def test_a_namesake_from_another_file_needs_replace(project, here, kind):
     importlib.reload(orders)
 
 
-def test_a_notebook_declares_a_schedule_again_from_another_cell(project, here, prefix):
+@pytest.mark.parametrize("kind", ["schedule", "schedule_set"])
+@pytest.mark.parametrize("place", ["test", "notebook", "reload"])
+def test_a_loop_cannot_declare_one_schedule_for_two_tenants(project, here, monkeypatch, caplog, kind, place):
+    def declare(function):
+        getattr(here, kind)("invoices", *["@yearly"] * (kind == "schedule"))(function)
+        return function
+
+    def declared():
+        caller = caller_of(getattr(here, "sync", here))
+        return (DECLARED.get(caller) | SETS.get(caller))["invoices"]
+
+    project.declare = declare
+    tenants = project.load("orders", HOOKS.replace("work()", "work(item=None)"))
+    first = tenants.create("acme")
+    declare(first)  # the very same function loses no work
+    before = declared()
+    with pytest.raises(coord.ConfigurationError, match=r"'invoices' is declared twice.*replace=True"):
+        tenants.create("globex")
+    assert declared() is before
+    if place == "test":
+        monkeypatch.setattr(frameworks, "has_tests", lambda: True)
+    elif place == "notebook":
+        monkeypatch.setitem(sys.modules, "IPython", types.SimpleNamespace(get_ipython=object))
+    else:
+        importlib.reload(tenants)
+    tenants.create("globex")
+    assert declared() is not before and "invoices" not in caplog.text
+
+
+def test_a_notebook_declares_a_schedule_again_from_another_cell(project, here, prefix, monkeypatch):
+    monkeypatch.setitem(sys.modules, "IPython", types.SimpleNamespace(get_ipython=object))
     project.declare = lambda function: here.schedule("cleanup", "@yearly")(function)
     namespace = {"__name__": "__main__"}
     for cell in "<cell 1>", "<cell 2>":

@@ -15,6 +15,7 @@ from coord._features.calls.caller import caller_of
 from coord._features.jobs import cleanup as job_cleanup
 from coord._features.jobs.once import JobSettings, records
 from coord._features.jobs.records import NEWEST, RETRY_DELAYS, record_path
+from coord._features.jobs.store import CoordinatorStore
 from coord._logs import logs
 from coord.testing import Group
 from support.slow import slow
@@ -303,13 +304,88 @@ def test_a_wrong_clock_deletes_explicit_keys_of_an_at_most_once_job_only_at_the_
     group = start(max_keys=32)
 
     def charge(node, orders):
-        job = node.once("charge", key="unused", attempts=1)(succeed)
+        job = node.once("charge", key="unused", attempts=1, keep=2 * DAY)(succeed)  # no call renews a record
         return {outcome(job, key=f"order {order}") for order in orders}
 
     assert charge(group["a"], range(10)) == {"ran"}
     node = stop_for(group, ahead, YEAR)
     assert [charge(node, range(10, 20)), charge(node, range(20))] == [{"ran"}, {"done"}]
     assert [charge(node, range(20, 40)), charge(node, range(10, 40))] == [{"ran"}, {"done"}]
+
+
+# -- renewing explicit keys
+
+
+def invoice(node, key="acme", **options):
+    return outcome(node.once("invoice", lock_per_key=True, **options)(succeed), key=key)
+
+
+def record_of_invoice(node):
+    return node.config.entry(record_path("invoice", "acme"), linearizable=True)
+
+
+@pytest.mark.parametrize(("options", "reruns"), [({}, 0), ({"keep": 2 * DAY}, 2)])
+def test_a_key_that_is_called_daily_runs_again_only_with_an_explicit_keep(start, ahead, options, reruns):
+    group = start()
+    outcomes = []
+    for day in range(6):
+        node = stop_for(group, ahead, DAY)
+        invoice(node, f"new on day {day}")  # deletes the expired records
+        outcomes.append(invoice(node, **options))
+    assert outcomes[0] == "ran" and outcomes[1:].count("ran") == reruns
+
+
+@pytest.mark.parametrize("keep", [2 * DAY, 40 * DAY])
+def test_a_key_is_renewed_once_a_quarter_of_its_time_has_passed(start, ahead, keep):
+    group = start()
+    node = group["a"]
+    assert invoice(node, keep=keep) == "ran"
+    for _ in range(2):
+        before = record_of_invoice(node)
+        group.run(100)
+        ahead["a"] += 0.24 * keep
+        assert (invoice(node), record_of_invoice(node).revision) == ("done", before.revision)
+        ahead["a"] += 0.02 * keep
+        assert invoice(node) == "done"
+        after = record_of_invoice(node)
+        assert keep - 10 < after.expires <= keep and after.value["ended"] == before.value["ended"]
+
+
+def test_a_key_from_a_clock_that_was_ahead_is_renewed_once(start, ahead):
+    node, ahead["a"] = start()["a"], YEAR
+    invoice(node)
+    versions = [record_of_invoice(node).version]
+    ahead["a"] = DAY
+    for _ in range(2):
+        assert invoice(node) == "done"
+        versions.append(record_of_invoice(node).version)
+    assert versions == [2, 3, 3]
+
+
+def test_the_current_period_gets_no_ttl_from_a_call_with_its_key(start, ahead):
+    node = start()["a"]
+    job = node.once("invoice", key="acme")(succeed)
+    job()
+    ahead["a"] = DAY
+    assert outcome(job, key="acme") == "done" and record_of_invoice(node).expires is None
+
+
+@pytest.mark.parametrize("step", ["read", "commit"])
+def test_a_failed_renewal_does_not_fail_the_call(start, ahead, monkeypatch, step):
+    node = start()["a"]
+    invoice(node)
+    ahead["a"] = DAY
+    original = getattr(CoordinatorStore, step)
+
+    def refuse(store, target, *arguments):
+        if target != record_path("invoice", "acme"):
+            raise coord.Unavailable("no quorum")
+        return original(store, target, *arguments)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(CoordinatorStore, step, refuse)
+        assert (invoice(node), record_of_invoice(node).version) == ("done", 2)
+    assert (invoice(node), record_of_invoice(node).version) == ("done", 3)
 
 
 # -- polling without the lock

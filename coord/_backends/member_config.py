@@ -75,6 +75,8 @@ class MemberConfig:
     leave_on_stop: bool = False
     voters: int | None = None
     on_majority_lost: Literal["wait", "recover"] = "wait"
+    #: Log the problems of the application's work. The temporary group of a test run leaves work unserved on purpose.
+    logs_work: bool = True
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -1,19 +1,12 @@
 """Gives a handle from `coord.from_env` a temporary group during a test run, so that tests leave the real group alone.
 
-Each deployment is replaced by a group of one machine, in a directory that the run's main process deletes at its exit.
-The path is derived from the authentication key of `multiprocessing`, which is random, and is passed on only to forked
-and spawned children. An environment variable would also reach a server that a test starts.
+Each deployment is replaced by a group of one machine, in the directory of `coord._process.suite_run`.
 """
 
 from __future__ import annotations
 
-import atexit
-import hashlib
 import os
-import shutil
-import tempfile
 from contextlib import suppress
-from pathlib import Path
 
 from coord._backends.client import ClientBackend
 from coord._backends.member_config import MemberConfig
@@ -21,9 +14,7 @@ from coord._backends.shared import SharedBackend
 from coord._features.calls.caller import caller_of
 from coord._features.coordinator import Coordinator, backend_of, set_backend
 from coord._logs.logs import Log
-from coord._platform import forks
-from coord._platform.modules import imported
-from coord._process import frameworks
+from coord._process import suite_run
 from coord._process.coordinators.lifecycle import GroupChoice
 from coord._process.who_serves import Evidence
 from coord._settings import variables
@@ -33,13 +24,10 @@ _log = Log("coord.host")
 
 #: Entries in a deployment's directory. The main process has selected the real group; a process has logged the choice.
 _REAL, _LOGGED = "real", "logged"
-#: The directories that each main process has to delete.
-_roots: set[tuple[int, str]] = set()
-_used: forks.WeakOrderedSet[SharedBackend] = forks.WeakOrderedSet()
 
 
 class TemporaryGroup(GroupChoice):
-    """Chooses the group at a handle's first start. After that, only `start()` changes the choice."""
+    """Chooses the group at a handle's first start. Only `start()`, and a test run's start or end, change the choice."""
 
     def __init__(self, here: Coordinator, deployment: str, registry: Registry | Unset | None, local_dir: str) -> None:
         """deployment: identifies the real group. Handles with the same value share their temporary group.
@@ -49,51 +37,52 @@ class TemporaryGroup(GroupChoice):
         self._caller = caller_of(here)
         self._deployment = deployment
         self._registry = registry
-        #: A test or a fixture that creates a handle has chosen its deployment. Only pytest shows that one is running.
-        self.is_from_application = "PYTEST_CURRENT_TEST" not in os.environ and not _is_made_by_test(local_dir)
+        self._local_dir = local_dir
         self._is_real = False
+        #: `start()` or a test's own directory has selected the real group, so no test run replaces it.
+        self._is_final = False
         self._directory = ""
-        #: The real group's backend, while the temporary group's has replaced it.
+        #: The real group's backend, from the first start in a temporary group until the next one in the real group.
         self._replaced: ClientBackend | None = None
+        #: The backend for the current test run.
+        self._temporary: SharedBackend | None = None
+        suite_run.follow(self)
         with suppress(OSError):  # a start that needs the directory raises the error
-            self._find_directory()  # now, because a test may start its children before it uses the handle
+            self._find_directory()  # now, because a test may change its working directory
 
     def _find_directory(self) -> str:
-        """Return the deployment's directory, or "" unless this process certainly belongs to a test run."""
-        if self._directory:
+        """Return the deployment's directory, or "" unless a test run replaces the deployment."""
+        if self._directory or self._is_final:
             return self._directory
-        if self.is_from_application and frameworks.is_certain_test_run():
-            root, directory = _paths(self._deployment)
-            os.makedirs(root, mode=0o700, exist_ok=True)
-            os.makedirs(directory, exist_ok=True)
-            self._directory = directory
-            if _is_main_process() and (os.getpid(), root) not in _roots:
-                _roots.add((os.getpid(), root))
-                atexit.register(_delete, os.getpid(), root)
-        elif imported("multiprocessing.process") and frameworks.is_under_test():
-            # Join the application's own handle, which may be in the process that has spawned this one.
-            with suppress(OSError):  # there is no temporary directory
-                if os.path.isdir(directory := _paths(self._deployment)[1]):
-                    self._directory = directory
+        if root := suite_run.directory(includes_exit=self._replaced is not None):
+            if self._local_dir and suite_run.is_scratch(self._local_dir, root):
+                self._is_real = self._is_final = True
+            else:
+                directory = os.path.join(root, suite_run.digest(os.fsencode(self._deployment)))
+                os.makedirs(directory, exist_ok=True)
+                self._directory = directory
         return self._directory
 
     def data_dir(self) -> str:
         if self._is_real:
             return ""
-        if self._replaced is None:
+        if self._temporary is None:
             is_started = self._caller.serving.evidence is Evidence.STARTED
             if is_started or variables.is_on("real_group") or not self._find_directory():
                 return ""
-            if not _is_main_process() and os.path.exists(os.path.join(self._directory, _REAL)):
+            if not suite_run.is_main_process() and os.path.exists(os.path.join(self._directory, _REAL)):
                 return ""
         return os.path.join(self._directory, "data")
 
     def apply(self) -> bool:
-        if data_dir := self.data_dir():
-            if self._replaced is None:
+        data_dir = self.data_dir()
+        self._caller.serving.is_temporary = bool(data_dir)
+        if data_dir:
+            if self._temporary is None:
                 self._use_temporary(data_dir)
             return True
-        self.select_real()
+        self._use_real()
+        self._temporary = None
         if (real := self._replaced) is not None:
             self._replaced = None
             real.forget_lifetime(forked=False)
@@ -102,28 +91,62 @@ class TemporaryGroup(GroupChoice):
         return False
 
     def select_real(self) -> bool:
-        if self._is_real:
-            return False
-        self._is_real = True
-        if self._directory and self.is_from_application and _is_main_process():
-            self._mark(_REAL)
-        if self._replaced is not None:
+        is_change = not self._is_real and self._temporary is not None
+        self._is_final = True
+        self._use_real()
+        if is_change:
             _log.warning(
                 "%s: start() has selected the real group. The locks, watches and data of this test run's temporary "
                 "group are left behind. To use the real group from the beginning, set COORD_REAL_GROUP=1.",
                 self._caller.name,
             )
-        return self._replaced is not None
+        return is_change
+
+    def _use_real(self) -> None:
+        if not self._is_real and self._directory and suite_run.is_main_process():
+            self._mark(_REAL)
+        self._is_real = True
+
+    def enter_run(self) -> None:
+        """Leave the real group, which calls at import have reached before a script started its tests.
+
+        A handle that serves or holds a lock belongs to a program that does real work around the tests, so it stays.
+        """
+        if not self._is_real or self._is_final or variables.is_on("real_group"):
+            return
+        loop = self._caller.loop_with_engine
+        if self._caller.serving.evidence is not Evidence.NONE or (loop is not None and loop.local.requests.held):
+            return
+        if self._find_directory():
+            self._disconnect()
+            self._is_real = False
+
+    def leave_run(self) -> None:
+        if self._temporary is not None and not self._is_real:
+            self._disconnect()
+        self._directory = ""
+        self._temporary = None
+
+    def close_group(self) -> None:
+        if self._temporary is not None:
+            self._temporary.stop()
+
+    def _disconnect(self) -> None:
+        """End the current lifetime. The next use starts another, unless the application had stopped the handle."""
+        if not (self._caller.lifecycle.is_stopped or self._caller.serving.test_kit):
+            self._here.stop()
+            self._caller.lifecycle.reopen()
 
     def _use_temporary(self, data_dir: str) -> None:
-        caller, real = self._caller, backend_of(self._here)
+        caller, real = self._caller, self._replaced or backend_of(self._here)
         assert isinstance(real, ClientBackend)
-        config = MemberConfig(group=caller.group, options=caller.options, data_dir=data_dir, registry=self._registry)
+        config = MemberConfig(
+            group=caller.group, options=caller.options, data_dir=data_dir, registry=self._registry, logs_work=False
+        )
         backend = SharedBackend(self._here, config, mode="thread", healthcheck=None, cache=(), process=caller.name)
         backend.needs_metrics = False
         set_backend(self._here, backend)
-        _used.add(backend)
-        self._replaced = real
+        self._replaced, self._temporary = real, backend
         if self._mark(_LOGGED):
             _log.warning(
                 "This test run uses a temporary group instead of the application's real group %r. The group starts "
@@ -139,41 +162,3 @@ class TemporaryGroup(GroupChoice):
         except OSError:
             return False
         return True
-
-
-def _is_made_by_test(data_dir: str) -> bool:
-    """Return whether a test run has placed `data_dir` in a directory of `tempfile`, where no real data is stored."""
-    if not (data_dir and frameworks.is_certain_test_run()):
-        return False
-    with suppress(OSError, ValueError, IndexError):  # there is no temporary directory, or the path is not below it
-        root = Path(tempfile.gettempdir()).resolve()
-        name = Path(data_dir).resolve().relative_to(root).parts[0]
-        # The project itself may be in such a directory.
-        return name.startswith(tempfile.gettempprefix()) and not Path.cwd().resolve().is_relative_to(root / name)
-    return False
-
-
-def _paths(deployment: str) -> tuple[str, str]:
-    """Return the directories of this test run and of the deployment. They are short, because they contain sockets."""
-    with forks.importing("multiprocessing"):
-        import multiprocessing
-
-    root = os.path.join(tempfile.gettempdir(), f"coord-tests-{_digest(multiprocessing.current_process().authkey)}")
-    return root, os.path.join(root, _digest(os.fsencode(deployment)))
-
-
-def _digest(value: bytes) -> str:
-    return hashlib.sha256(value).hexdigest()[:16]
-
-
-def _is_main_process() -> bool:
-    # A spawned child has its name before it imports the application, but its `parent_process` only afterwards.
-    process = imported("multiprocessing.process")
-    return process is None or process.current_process().name == "MainProcess"
-
-
-def _delete(pid: int, root: str) -> None:
-    if pid == os.getpid():  # a forked child inherits the exit handlers
-        for backend in _used.all():
-            backend.stop()
-        shutil.rmtree(root, ignore_errors=True)

@@ -14,7 +14,6 @@ import os
 import sys
 import threading
 import time
-import warnings
 from collections import deque
 from collections.abc import Callable
 from contextvars import Context, copy_context
@@ -144,14 +143,6 @@ def blocking_logger(name: str) -> logging.Logger:
     logger.addFilter(_avoid_closed_streams)
     _loggers[name] = logger
     return logger
-
-
-def warn_in_test(message: str) -> None:
-    """Show a warning without failing the test. Test runners hide the log of a test that passes."""
-    try:
-        warnings.warn(message, RuntimeWarning, stacklevel=2)
-    except RuntimeWarning:  # a filter has made it an error
-        Log("coord.host").warning("%s", message)
 
 
 def enable_all() -> None:

@@ -11,6 +11,7 @@ import os
 import signal
 import sys
 from contextlib import suppress
+from typing import Any
 
 from coord._platform.modules import imported
 from coord._platform.platforms import program_name
@@ -29,14 +30,9 @@ _DJANGO_COMMANDS = frozenset(
     sqlsequencereset squashmigrations startapp startproject test testserver version""".split()  # noqa: SIM905
 )
 _FLASK_COMMANDS = "shell", "routes"
-_TEST_RUNNERS = ("unittest", "nose2", "nosetests", "_jb_unittest_runner.py")
-#: The programs that do nothing but run tests, each with a module that it imports before any code of the application.
-_CERTAIN_TEST_RUNNERS = {
-    **dict.fromkeys(("pytest", "py.test", "_jb_pytest_runner.py", "run_pytest_script.py"), "pytest"),
-    **dict.fromkeys(("unittest", "_jb_unittest_runner.py"), "unittest"),
-    "nose2": "nose2",
-    "nosetests": "nose",
-}
+_PYTEST_PROGRAMS = ("pytest", "py.test", "_jb_pytest_runner.py", "run_pytest_script.py")
+#: Other programs that only run tests, each with a module that it imports before any code of the application.
+_TEST_RUNNERS = {"unittest": "unittest", "_jb_unittest_runner.py": "unittest", "nose2": "nose2", "nosetests": "nose"}
 _DJANGO_PROGRAMS = ("manage.py", "django-admin", "django")
 #: An application may have one of these names too, so such a process still serves once it handles a real request.
 _POSSIBLE_TEST_RUNNERS = ("trial", "green", "behave", "ward")
@@ -59,8 +55,11 @@ def _program() -> str:
 
 #: A test may replace `sys.argv` later.
 _first_program = _program()
-#: Also set by coord's pytest plugin, because IDEs and pytest-xdist start pytest under other names.
-is_pytest = _first_program in ("pytest", "py.test")
+#: pytest is running in this process. coord's plugin sets this during each run, however pytest was started. The initial
+#: value is for runs without the plugin. A program that a test starts inherits the variable of pytest-xdist's worker.
+is_pytest = _first_program in _PYTEST_PROGRAMS or (
+    "PYTEST_XDIST_WORKER" in os.environ and "xdist" in sys.modules and "execnet" in sys.modules
+)
 #: Set by `coord worker`, which starts the work itself.
 is_dedicated_worker = False
 
@@ -81,32 +80,42 @@ def is_development_server() -> bool:
 
 
 def is_test_run() -> bool:
-    """Return whether a test runner has started this process. Tests import jobs without running them."""
-    return is_pytest or _program() in _TEST_RUNNERS or _has_django_test_environment() or _django_command() == "test"
+    """Return whether this process is certainly running tests. It then gets a temporary group, and ignores requests.
 
-
-def is_certain_test_run() -> bool:
-    """Return whether this process exists only to run tests. Unlike `is_test_run`, this is never true in production.
-
-    A server may call `pytest.main`, import Django's test runner, or have an argument named "test".
+    This must never be true in production, where a server may import a test runner or have an argument named "test".
     """
-    if any(imported(_CERTAIN_TEST_RUNNERS.get(name, "")) for name in (_first_program, _program())):
+    if is_pytest or django_test_state() is not None:
         return True
-    # A program that a test starts inherits the variable of pytest-xdist's worker.
-    if "PYTEST_XDIST_WORKER" in os.environ and imported("xdist") and imported("execnet"):
+    if any(imported(_TEST_RUNNERS.get(name, "")) for name in (_first_program, _program())):
         return True
+    # The command imports the apps before it sets up the test environment.
     has_command = imported("django.core.management.commands.test") is not None
-    return _django_command() == "test" and (has_command or _program() in _DJANGO_PROGRAMS)
+    return (has_command or _program() in _DJANGO_PROGRAMS) and _django_command() == "test"
 
 
-def is_under_test() -> bool:
-    """Return whether this process may be running tests, or was started by a test under pytest."""
-    return has_tests() or bool(os.environ.get("PYTEST_CURRENT_TEST"))
+def is_under_test(*, inherited: bool = True) -> bool:
+    """Return whether this process may be running tests. This can be true in production, so it only relaxes checks.
+
+    inherited: also count a program that a test has started under pytest.
+    """
+    return _has_signs_of_tests() or (inherited and bool(os.environ.get("PYTEST_CURRENT_TEST")))
 
 
-def has_tests() -> bool:
-    """Return whether this process itself may be running tests."""
-    return is_test_run() or _may_run_tests()
+def _has_signs_of_tests() -> bool:
+    if is_test_run() or _program() in (*_TEST_RUNNERS, *_POSSIBLE_TEST_RUNNERS) or _django_command() == "test":
+        return True
+    test_case = getattr(sys.modules.get("unittest"), "TestCase", ())
+    values = list(getattr(sys.modules.get("__main__"), "__dict__", {}).values())
+    return any(issubclass(type(value), type) and issubclass(value, test_case) for value in values)
+
+
+def django_test_state() -> Any:
+    """Return the state that Django keeps from `setup_test_environment` until `teardown_test_environment`, or None.
+
+    The public signs are ambiguous. For example, the locmem email backend creates `mail.outbox` even in a server.
+    """
+    state = getattr(imported("django.test.utils"), "_TestState", None)
+    return getattr(state, "saved_data", None)
 
 
 def is_interactive() -> bool:
@@ -122,22 +131,9 @@ def is_notebook() -> bool:
     return hasattr(sys, "ps1")
 
 
-def _has_django_test_environment() -> bool:
-    # Django's test environment creates the outbox, as documented. The locmem email backend does too, even in a server.
-    return hasattr(sys.modules.get("django.core.mail"), "outbox") and "django.test.runner" in sys.modules
-
-
 def is_other_program() -> bool:
     """Return `Facts.is_other_program`."""
-    return is_dedicated_worker or is_test_run() or _may_run_tests() or flask_command() not in ("", "run")
-
-
-def _may_run_tests() -> bool:
-    if _program() in _POSSIBLE_TEST_RUNNERS:
-        return True
-    test_case = getattr(sys.modules.get("unittest"), "TestCase", ())
-    values = list(getattr(sys.modules.get("__main__"), "__dict__", {}).values())
-    return any(issubclass(type(value), type) and issubclass(value, test_case) for value in values)
+    return is_dedicated_worker or _has_signs_of_tests() or flask_command() not in ("", "run")
 
 
 def has_loaded() -> bool | None:

@@ -6,13 +6,14 @@ The plugin must not slow down tests that do not use it, so the fixtures import t
 
 from __future__ import annotations
 
+import threading
 import zlib
 from collections.abc import Generator, Iterator
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from coord._process import frameworks
+from coord._process import frameworks, suite_run
 
 if TYPE_CHECKING:
     from coord._entry_points.node import Node
@@ -23,6 +24,7 @@ _MARKER = (
     "coord_node and coord_virtual_group fixtures of a test. The arguments are the same as for coord.testing.Group."
 )
 _GROUPS: pytest.StashKey[list[Group]] = pytest.StashKey()
+_HAS_BEGUN: pytest.StashKey[bool] = pytest.StashKey()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -35,9 +37,32 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     )
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
+    _begin_run(early_config)  # before conftest.py or pytest-django imports the application
+
+
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", _MARKER)
-    frameworks.is_pytest = True
+    _begin_run(config)  # a conftest.py may have loaded this plugin
+    if config.option.basetemp:
+        suite_run.set_basetemp(config.option.basetemp)
+
+
+def _begin_run(config: pytest.Config) -> None:
+    """Give the application a temporary group until pytest returns."""
+    was_pytest = frameworks.is_pytest
+    # If a program runs pytest on another thread, its main thread continues with the real work.
+    if _HAS_BEGUN in config.stash or not (was_pytest or threading.current_thread() is threading.main_thread()):
+        return
+    config.stash[_HAS_BEGUN] = frameworks.is_pytest = True
+
+    def end() -> None:
+        frameworks.is_pytest = was_pytest
+        suite_run.end()
+
+    config.add_cleanup(end)
+    suite_run.begin()
 
 
 @pytest.hookimpl(hookwrapper=True)

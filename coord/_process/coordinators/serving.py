@@ -86,6 +86,8 @@ class Serving:
         #: The Celery plugin is waiting for its worker to become ready.
         self.awaits_broker = False
         self.test_kit: KitMode | None = None
+        #: The coordinator uses the temporary group of a test run, where unserved work is intended.
+        self.is_temporary = False
         #: Returns the unserved work without starting the coordinator, or raises CoordError. None for a Node.
         self.ask_group: Callable[[], list[str]] | None = None
         #: The coordinator was running when this process was forked, and this process has not called `start`.
@@ -303,7 +305,7 @@ class Serving:
     def _refresh(self, loop: Loop) -> None:
         self._apply(loop)
         self._keep_awake(loop)
-        if self.test_kit or self._suspended:
+        if self.test_kit or self.is_temporary or self._suspended:
             return
         # A master hands the work back once other processes serve all of it.
         checks = not self.active or (self._waived is not None and self._waived.fallback == "master")

@@ -23,6 +23,7 @@ LISTED = {
     "coord/_process/frameworks.py": {
         "_target": "_target_module",
         "_inheriting": "_is_importing_main",
+        "_TestState": "django_test_state",
     },
     "coord/_platform/threads.py": {"_condition": "LoopFuture"},
     "coord/_platform/modules.py": {"_initializing": "is_importing"},

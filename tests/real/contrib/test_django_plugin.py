@@ -86,7 +86,7 @@ def test_setup_declares_the_jobs_and_starts_nothing(project):
 
 RECOGNIZED = """
 from coord._process import frameworks
-print("found", frameworks.is_test_run(), getattr(frameworks.role(), "kind", None))
+print("found", frameworks.is_under_test(inherited=False), getattr(frameworks.role(), "kind", None))
 """
 
 

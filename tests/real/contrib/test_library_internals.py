@@ -31,6 +31,29 @@ def test_billiard():
         assert frameworks._target_module(billiard.Process(target=billiard.pool.Worker)) in frameworks._POOLS
 
 
+DJANGO_TEST_ENVIRONMENT = """
+import weakref
+from django.conf import settings
+from django.test import utils
+from coord._process.frameworks import django_test_state
+
+settings.configure()
+assert django_test_state() is None
+utils.setup_test_environment()
+django_test_state().token = set()
+token = weakref.ref(django_test_state().token)
+utils.teardown_test_environment()
+assert django_test_state() is None and token() is None
+"""
+
+
+def test_django_test_environment():
+    environment = {**os.environ, "PYTHONPATH": search_path()}
+    command = [sys.executable, "-c", DJANGO_TEST_ENVIRONMENT]
+    with relies_on("django.test.utils._TestState", frameworks.django_test_state):
+        assert subprocess.run(command, env=environment, timeout=MAX_WAIT, check=False).returncode == 0
+
+
 def test_prometheus_client(monkeypatch):
     monkeypatch.setattr(collector, "_BUSY_SECONDS", 0)
     registry = CollectorRegistry()

@@ -1,0 +1,238 @@
+"""Every test uses the temporary group, however it is run and imported. The work around the tests uses the real one."""
+
+import multiprocessing
+import os
+import re
+import subprocess
+import sys
+import textwrap
+
+import pytest
+
+import coord
+from support.server import environment
+from support.waiting import LONG_WAIT
+
+SHOP = "import coord\nhere = coord.from_env(data_dir='real', options=coord.Options(wal_segment_bytes=65536))\n"
+SETTINGS = "SECRET_KEY = 'x'\nINSTALLED_APPS = ['app']\nROOT_URLCONF = 'urls'"
+PYTEST = ("-m", "pytest", "--assert=plain", "-p", "no:cacheprovider")
+PLUGIN = ("-p", "coord.testing.plugin")
+XDIST = ("-p", "xdist.plugin", "-n", "1")
+TEST = """
+import unittest
+
+class Test(unittest.TestCase):
+    def test(self):
+        from shop import here
+        assert "before" not in here.config
+        here.config["test"] = True
+
+class Other(Test):  # --parallel needs two classes
+    pass
+"""
+RUNNERS = {
+    "pytest": f"import pytest; assert not pytest.main({[*PYTEST[2:], *PLUGIN]})",
+    "django": "import django.test.runner; django.setup()\nassert not django.test.runner.DiscoverRunner().run_tests([])",
+    "parallel": "import django.core.management as m, django; django.setup(); m.call_command('test', parallel=2)",
+}
+
+
+@pytest.fixture
+def run(tmp_path, directory):
+    """Return a function that runs Python in a project, and returns its output."""
+
+    def run(*arguments, **files):
+        defaults = {"shop": SHOP, "test_shop": TEST, "settings": SETTINGS, "app": "", "urls": "urlpatterns = []"}
+        for name, source in (defaults | files).items():
+            (tmp_path / f"{name}.py").write_text(source)
+        variables = {name: value for name, value in environment().items() if not name.startswith("PYTEST_")}
+        variables |= {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "DJANGO_SETTINGS_MODULE": "settings", "TMPDIR": directory}
+        done = subprocess.run(
+            [sys.executable, *arguments],
+            cwd=tmp_path,
+            env=variables,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            timeout=LONG_WAIT,
+            check=False,
+        )
+        assert done.returncode == 0 and "Traceback" not in done.stdout, done.stdout
+        assert not [name for name in os.listdir(directory) if name.startswith("coord-tests-")]
+        return done.stdout
+
+    return run
+
+
+@pytest.fixture
+def real_keys(tmp_path):
+    def real_keys():
+        with coord.open(data_dir=tmp_path / "real", registry=None) as here:
+            return set(here.config)
+
+    return real_keys
+
+
+@pytest.fixture(params=RUNNERS)
+def script(request, run):
+    """Return a function that runs a script, which calls a test runner between `before` and `after`."""
+    pytest.importorskip("django")
+
+    def script(before="", after="", **files):
+        body = textwrap.indent(f"{before}\n{RUNNERS[request.param]}\n{after}", "    ")
+        return run("ci.py", ci=f"if __name__ == '__main__':\n{body}", **files)
+
+    return script
+
+
+LATE = """
+import os, pytest, coord
+
+@pytest.fixture
+def here():
+    import shop
+    return shop.here
+
+def test_fixture(here):
+    here.config["test"] = True
+
+def test_factory():
+    assert coord.from_env(data_dir="real", registry=None).config["test"]
+
+def test_own_directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    coord.from_env(data_dir="own", registry=None).config["test"] = True
+    assert os.listdir("own")
+"""
+
+
+@pytest.mark.parametrize("options", [(), PLUGIN, XDIST, (*PLUGIN, *XDIST, "--basetemp=base")], ids=" ".join)
+def test_a_handle_that_a_fixture_or_a_test_creates(run, tmp_path, options):
+    if "-n" in options:
+        pytest.importorskip("xdist")
+    assert "3 passed" in run(*PYTEST, *options, test_shop=LATE)
+    assert not (tmp_path / "real").exists()
+
+
+def test_nose2_with_a_late_import(run, tmp_path):
+    pytest.importorskip("nose2")
+    assert "Ran 2 tests" in run("-m", "nose2")
+    assert not (tmp_path / "real").exists()
+
+
+def test_only_the_children_of_a_test_import_the_application(run, tmp_path):
+    test = """
+import multiprocessing
+import tasks
+
+def test():
+    for _ in range(2):
+        child = multiprocessing.get_context("spawn").Process(target=tasks.count)
+        child.start()
+        child.join()
+    from shop import here
+    assert here.config["children"] == 2
+"""
+    tasks = "def count():\n    from shop import here\n    here.config['children'] = here.config.get('children', 0) + 1"
+    run("-c", RUNNERS["pytest"], test_shop=test, tasks=tasks)
+    assert not (tmp_path / "real").exists()
+
+
+def test_a_script_that_only_runs_tests(script, tmp_path):
+    assert re.search("2 passed|Ran 2 tests", script())
+    assert not (tmp_path / "real").exists()
+
+
+@pytest.mark.parametrize("before", ["", "here.config['before'] = True"], ids=["unused", "used"])
+def test_the_work_around_the_tests_uses_the_real_group(script, real_keys, before):
+    script(f"import django; django.setup(); from shop import here; {before}", "here.config['after'] = True")
+    assert real_keys() == ({"before", "after"} if before else {"after"})
+
+
+def test_children_after_the_tests_use_the_real_group(script, real_keys):
+    after = """
+import multiprocessing, tasks
+for method in {"fork", "spawn"} & {*multiprocessing.get_all_start_methods()}:
+    child = multiprocessing.get_context(method).Process(target=tasks.write, args=(method,))
+    child.start()
+    child.join()
+"""
+    tasks = "import django\nfrom shop import here\ndef write(key): here.config[key] = True"
+    script("import shop", after, tasks=tasks)
+    assert real_keys() == {"fork", "spawn"} & {*multiprocessing.get_all_start_methods()}
+
+
+@pytest.mark.parametrize("runner", ["pytest", "django"])
+def test_a_handle_with_a_lock_stays_in_the_real_group(run, real_keys, runner):
+    pytest.importorskip("django")
+    before = "import django; django.setup(); from shop import here; hold = here.lock('staging').acquire()"
+    run("-c", f"{before}\n{RUNNERS[runner]}\nassert hold.held; hold.release()")
+    assert real_keys() == {"test"}
+
+
+def test_exit_handlers_of_tests_stay_away_from_the_real_group(run, tmp_path):
+    shop = f"{SHOP}import atexit; atexit.register(lambda: print('wrote', here.config.put('exit', True)))"
+    assert "wrote" in run("-c", RUNNERS["pytest"], shop=shop)
+    assert not (tmp_path / "real").exists()
+
+
+def test_calls_in_a_conftest_under_a_script(run, tmp_path):
+    run("-c", RUNNERS["pytest"], conftest="from shop import here; here.config['imported'] = True")
+    assert not (tmp_path / "real").exists()
+
+
+PRODUCTION = {
+    "imports test tools": "import pytest, unittest.mock, django.test.runner, coord.testing.plugin",
+    "has an argument named test": "import django, django.core.management; django.setup()",
+    "has Django's outbox": "import django.test.runner, django.core.mail; django.core.mail.outbox = []",
+    "runs Django's checks": "import shop, django.test, django.core.checks as c; django.setup(); c.run_checks()",
+    "runs pytest on a thread": "import pytest, threading; t = threading.Thread(target=pytest.main, "
+    f"args=({[*PYTEST[2:], *PLUGIN]},)); t.start(); t.join()",
+}
+
+
+@pytest.mark.parametrize("kind", PRODUCTION)
+def test_a_production_process_gets_the_real_group(run, real_keys, kind):
+    pytest.importorskip("django")
+    server = f"{PRODUCTION[kind]}\nfrom shop import here; here.config['work'] = True"
+    printed = run("server.py", "test", server=server, app="from shop import here; here.config['imported'] = True")
+    assert "work" in real_keys() and "temporary group" not in printed
+
+
+UNSERVED = """
+import unittest
+from coord._process.coordinators import serving
+from coord._reporting import monitor
+from shop import coord, here
+from support.waiting import until
+
+serving.UNSERVED_SECONDS = monitor.LASTING_SECONDS = monitor._WORK_SECONDS = monitor._WORK_SECONDS_MAX = 0
+counts = {"refreshes": 0, "findings": 0}
+
+def counted(name, method):
+    def call(*arguments):
+        result = method(*arguments)
+        counts[name] += result != []
+        return result
+    return call
+
+serving.Serving._refresh = counted("refreshes", serving.Serving._refresh)
+monitor.ProblemMonitor._find_work_problems = counted("findings", monitor.ProblemMonitor._find_work_problems)
+here.schedule("report", 60)(lambda: None)
+
+class Test(unittest.TestCase):
+    def test(self):
+        here.config["used"] = True
+        worker = coord.from_env(data_dir="real", options=here.options, serve=True, registry=None)
+        ran = []
+        worker.schedule("other", 1)(lambda: ran.append(True))
+        worker.config["used"] = True
+        until(lambda: ran)
+        worker.stop()
+        counts.update(refreshes=0, findings=0)
+        until(lambda: min(counts.values()) > 3)
+"""
+
+
+def test_the_temporary_group_does_not_warn_about_unserved_work(run):
+    assert "serves" not in run("-m", "unittest", test_shop=UNSERVED)

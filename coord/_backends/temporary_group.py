@@ -14,7 +14,7 @@ from coord._backends.shared import SharedBackend
 from coord._features.calls.caller import caller_of
 from coord._features.coordinator import Coordinator, backend_of, set_backend
 from coord._logs.logs import Log
-from coord._process import suite_run
+from coord._process import frameworks, suite_run
 from coord._process.coordinators.lifecycle import GroupChoice
 from coord._process.who_serves import Evidence
 from coord._settings import variables
@@ -117,7 +117,15 @@ class TemporaryGroup(GroupChoice):
         loop = self._caller.loop_with_engine
         if self._caller.serving.evidence is not Evidence.NONE or (loop is not None and loop.local.requests.held):
             return
-        if self._find_directory():
+        # Django's scripts have to load the apps before the tests. Any other program's watches are real work.
+        has_state = self._caller.loses_state_at_stop()
+        if (not has_state or frameworks.django_test_state() is not None) and self._find_directory():
+            if has_state:
+                _log.warning(
+                    "%s: Django's test runner has started, so the watches and ephemeral keys in the real group have "
+                    "ended. To keep them, call start() before the tests, which then use the real group.",
+                    self._caller.name,
+                )
             self._disconnect()
             self._is_real = False
 

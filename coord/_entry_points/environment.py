@@ -26,9 +26,8 @@ from coord._features.coordinator import Coordinator, backend_of
 from coord._features.healthcheck import watch_health
 from coord._features.stopping import exits
 from coord._features.usage.callbacks import check_sync
-from coord._logs.logs import Log, warn_in_test
+from coord._logs.logs import Log
 from coord._process import frameworks
-from coord._process.coordinators.serving import Serving
 from coord._settings import setting_warnings, variables
 from coord._settings.paths import expand_path
 from coord._settings.setting_warnings import Mistake
@@ -176,9 +175,7 @@ def from_env(
     reports.append(late.watch)
     place = _as_text(settings.endpoints or settings.peers or settings.seeds or settings.data_dir)
     local_dir = place if settings.is_alone else ""
-    choice = caller.lifecycle.group_choice = TemporaryGroup(here, f"{settings.group} {place}", registry, local_dir)
-    if choice.is_from_application:
-        reports.append(partial(_report_test_use, caller.serving))
+    caller.lifecycle.group_choice = TemporaryGroup(here, f"{settings.group} {place}", registry, local_dir)
     caller.at_each_start(partial(_in_real_group, caller, reports))
     _CHOSEN.set(caller, (settings, keys))
     with suppress(TypeError, ValueError, OSError):  # a default that a variable has replaced may be invalid
@@ -364,14 +361,6 @@ def _in_real_group(caller: Caller, reports: Sequence[Callable[[Loop], None]], lo
     if not (caller.serving.test_kit or caller.lifecycle.group_choice.data_dir()):
         for report in reports:
             report(loop)
-
-
-def _report_test_use(serving: Serving, loop: Loop) -> None:
-    if frameworks.is_test_run() and serving.awaits_request and not variables.is_on("real_group"):
-        warn_in_test(
-            "A test has used coord in the application's real group. Run the tests inside coord.testing.in_memory(here)."
-            " If they need the real group, call start() first, or set COORD_REAL_GROUP=1."
-        )
 
 
 def _log_deployment(deployment: str, warning: str, loop: Loop) -> None:

@@ -110,9 +110,9 @@ def _has_signs_of_tests() -> bool:
 
 
 def django_test_state() -> Any:
-    """Return the state that Django keeps from `setup_test_environment` until `teardown_test_environment`, or None.
+    """Return the state that Django keeps while its test environment is set up, or None.
 
-    The public signs are ambiguous. For example, the locmem email backend creates `mail.outbox` even in a server.
+    The public signs are ambiguous. For example, the locmem email backend creates the outbox even in a server.
     """
     state = getattr(imported("django.test.utils"), "_TestState", None)
     return getattr(state, "saved_data", None)

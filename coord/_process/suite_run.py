@@ -68,7 +68,7 @@ def begin() -> None:
 
 
 def set_basetemp(path: str) -> None:
-    """Record the directory that pytest has emptied for the `tmp_path` of this run's tests."""
+    """Record the directory that pytest has emptied for the temporary directories of this run's tests."""
     with suppress(OSError):
         if root := directory():
             Path(root, _BASETEMP).write_bytes(os.fsencode(os.path.realpath(path)))
@@ -143,7 +143,7 @@ def is_main_process() -> bool:
 
 
 def is_scratch(path: str, root: str) -> bool:
-    """Return whether `path` is in a directory of `tempfile` or of pytest's `tmp_path`, where no real data is stored.
+    """Return whether `path` is in a directory that `tempfile` or pytest has made, where no real data is stored.
 
     root: the run's directory.
     """

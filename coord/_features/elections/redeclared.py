@@ -43,7 +43,7 @@ class Declaration:
             return False  # even in a test, or the application would fail only in production
         if older.source.is_reloaded_in(self.source):
             return True
-        is_test = bool(_BLOCKS.get(caller).open) or frameworks.has_tests()
+        is_test = bool(_BLOCKS.get(caller).open) or frameworks.is_under_test(inherited=False)
         return self.source.line == older.source.line and (is_test or frameworks.is_notebook())
 
 

@@ -58,7 +58,7 @@ def project(monkeypatch, tmp_path, prefix):
     project.calls = []
     monkeypatch.setitem(sys.modules, "project", project)
     monkeypatch.syspath_prepend(tmp_path)
-    monkeypatch.setattr(frameworks, "has_tests", lambda: False)
+    monkeypatch.setattr(frameworks, "is_under_test", lambda inherited: False)
     yield project
     for name in "orders", "tickets":
         sys.modules.pop(name, None)
@@ -94,7 +94,7 @@ def test_only_a_redeclaration_replaces_a_hook(project, hooks, monkeypatch, place
         hooks.create("old")
         await asyncio.to_thread(until, lambda: project.calls)
         if place == "test":
-            monkeypatch.setattr(frameworks, "has_tests", lambda: True)
+            monkeypatch.setattr(frameworks, "is_under_test", lambda inherited: True)
         elif place == "notebook":
             monkeypatch.setitem(sys.modules, "IPython", types.SimpleNamespace(get_ipython=object))
         else:

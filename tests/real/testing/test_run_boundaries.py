@@ -166,8 +166,16 @@ for method in {"fork", "spawn"} & {*multiprocessing.get_all_start_methods()}:
 def test_a_handle_with_a_lock_stays_in_the_real_group(run, real_keys, runner):
     pytest.importorskip("django")
     before = "import django; django.setup(); from shop import here; hold = here.lock('staging').acquire()"
-    run("-c", f"{before}\n{RUNNERS[runner]}\nassert hold.held; hold.release()")
+    run("-c", f"{before}\n{RUNNERS[runner]}\nassert hold.held(); hold.release()")
     assert real_keys() == {"test"}
+
+
+@pytest.mark.parametrize(("runner", "keys"), [("pytest", {"own", "test"}), ("django", set())])
+def test_only_django_ends_an_ephemeral_key_from_before_the_tests(run, runner, keys):
+    pytest.importorskip("django")
+    before = "import django; django.setup(); from shop import here; here.config.put('own', 1, ephemeral=True)"
+    printed = run("-c", f"{before}\n{RUNNERS[runner]}\nassert set(here.config) == set({list(keys)})")
+    assert ("ephemeral keys in the real group have ended" in printed) == (runner == "django")
 
 
 def test_exit_handlers_of_tests_stay_away_from_the_real_group(run, tmp_path):

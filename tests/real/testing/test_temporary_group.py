@@ -202,19 +202,3 @@ class Test(SimpleTestCase):
     files = {"settings.py": SETTINGS}
     printed = run("-m", "django", "test", "--settings", "settings", test=test, shop=DJANGO_SHOP, files=files)
     assert "Ran 1 test" in printed and printed.count(LOGGED) == 1 and not (directory / "real").exists()
-
-
-DOUBTFUL = {
-    "calls pytest": "import pytest; pytest.main(['-p', 'coord.testing.plugin', '--assert=plain']); import shop",
-    "has an argument named test": "import django, django.core.management; django.setup()",
-    "has Django's outbox": "import django.test.runner, django.core.mail; django.core.mail.outbox = []; import shop",
-}
-
-
-@pytest.mark.parametrize("kind", DOUBTFUL)
-def test_a_doubtful_process_gets_the_real_group_and_a_warning(run, directory, kind):
-    if "django" in DOUBTFUL[kind]:
-        pytest.importorskip("django")
-    files = {"server.py": DOUBTFUL[kind], "settings.py": SETTINGS}
-    printed = run("server.py", "test", files=files, DJANGO_SETTINGS_MODULE="settings")
-    assert (directory / "real").exists() and "RuntimeWarning: A test has used coord" in printed

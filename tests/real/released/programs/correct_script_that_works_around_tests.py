@@ -22,7 +22,7 @@ here.config["before"] = True
 with redirect_stdout(io.StringIO()), redirect_stderr(io.StringIO()):
     here.config["pytest"] = int(pytest.main(["--assert=plain", "-p", "coord.testing.plugin", "test_shop.py"]))
     with here.lock("staging") as hold:
-        here.config["django"] = DiscoverRunner().run_tests([]), hold.held
+        here.config["django"] = [DiscoverRunner().run_tests([]), hold.held()]
 with coord.open(data_dir="shared", registry=None) as other:
     print("in the real group:", sorted(other.config.items()))
 print("exiting")

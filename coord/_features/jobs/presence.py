@@ -313,7 +313,7 @@ class _Page(NamedTuple):
 
 
 def _page_value(page: list[str], penalties: Mapping[str, int | None]) -> list[Any]:
-    # Readers of 0.10.0 take the places from `declined`, and match `penalties` to them.
+    # Readers take the places from `declined`, and match `penalties` to them.
     declined = {place: penalties[one] for place, one in enumerate(page) if penalties[one] != NO_PENALTY}
     details: dict[str, object] = {"declined": list(declined)}
     if any(declined.values()):

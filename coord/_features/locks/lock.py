@@ -10,7 +10,7 @@ import hashlib
 import os
 import re
 import threading
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
@@ -306,8 +306,7 @@ class Lock:
 
         Blocks like `locked`. Raises Unavailable after `default_timeout`.
         """
-        facts = facts_in_use(self._caller, self.name)
-        return _describe(facts, self, self._caller.view.pins(self.name) if facts.pins is None else facts.pins)
+        return _describe(facts_in_use(self._caller, self.name), self)
 
     def __enter__(self) -> Hold:
         caller = calling_frame()
@@ -991,7 +990,7 @@ def default_delay(options: Options, ttl: float | None) -> float:
     return min(options.session_ttl, ttl or FOREVER, DELAY_SECONDS_MAX)
 
 
-def _describe(facts: LockFacts, lock: Lock, pins: Sequence[tuple[str, int, bool]] = ()) -> LockInfo:
+def _describe(facts: LockFacts, lock: Lock) -> LockInfo:
     if lock._hold is not None:
         record_loss(state_of(lock._hold).lost_at)
     now, permits = facts.time, facts.permits
@@ -1006,7 +1005,7 @@ def _describe(facts: LockFacts, lock: Lock, pins: Sequence[tuple[str, int, bool]
     taken = {holder.slot for holder in holders}
     left = facts.delays_left(lock.shared)
     delay = min(left.values(), default=0.0)
-    pinned = {slot: id for id, slot, shared in pins if slot not in taken and not (shared and lock.shared)}
+    pinned = {slot: id for id, slot, shared in facts.pins if slot not in taken and not (shared and lock.shared)}
     if not facts.ready:
         why = "the group or its database has just started or recovered, and is not granting locks yet"
     elif permits not in (0, lock.permits):
@@ -1015,7 +1014,7 @@ def _describe(facts: LockFacts, lock: Lock, pins: Sequence[tuple[str, int, bool]
         why = f"reserved until transaction {min(pinned.values())} is finished"
     else:
         why = _why(lock, holders, waiting, left)
-    return LockInfo(lock.name, permits, holders, waiting, delay, why, tuple(sorted({pin[0] for pin in pins})))
+    return LockInfo(lock.name, permits, holders, waiting, delay, why, tuple(sorted({pin[0] for pin in facts.pins})))
 
 
 def _why(lock: Lock, holders: tuple[Holder, ...], waiting: tuple[WaiterInfo, ...], left: dict[int, float]) -> str:

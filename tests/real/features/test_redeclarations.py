@@ -151,7 +151,7 @@ def test_a_loop_cannot_declare_one_schedule_for_two_tenants(project, here, monke
         tenants.create("globex")
     assert declared() is before
     if place == "test":
-        monkeypatch.setattr(frameworks, "has_tests", lambda: True)
+        monkeypatch.setattr(frameworks, "is_under_test", lambda inherited: True)
     elif place == "notebook":
         monkeypatch.setitem(sys.modules, "IPython", types.SimpleNamespace(get_ipython=object))
     else:

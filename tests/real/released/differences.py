@@ -16,4 +16,11 @@ class Difference(NamedTuple):
     upgrade_step: str = ""
 
 
-DIFFERENCES: dict[str, Difference] = {}
+DIFFERENCES: dict[str, Difference] = {
+    "mistake_config_habits": Difference(
+        "A direct write in an empty transaction was not part of that transaction.",
+        {"exit_code": 1, "traceback": True, "warnings": ["coord.usage WARNING"]},
+        "in the block of a transaction that is still empty",
+    ),
+    "schedule_declared_again": Difference("A reload replaces a schedule without a warning.", {"warnings": []}),
+}

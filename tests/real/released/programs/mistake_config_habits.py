@@ -4,6 +4,6 @@ import coord
 
 with coord.from_env(data_dir="shared") as here:
     print(list(here.config.keys("db/*")))
+    print("exiting")
     with here.config.transaction():
         here.config["price"] = 5
-    print("exiting")

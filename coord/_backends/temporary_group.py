@@ -6,6 +6,7 @@ Each deployment is replaced by a group of one machine, in the directory of `coor
 from __future__ import annotations
 
 import os
+import threading
 from contextlib import suppress
 
 from coord._backends.client import ClientBackend
@@ -111,15 +112,28 @@ class TemporaryGroup(GroupChoice):
         """Leave the real group, which calls at import have reached before a script started its tests.
 
         A handle that serves or holds a lock belongs to a program that does real work around the tests, so it stays.
+        So does a handle that the program's other threads may use while it calls pytest.
         """
-        if not self._is_real or self._is_final or variables.is_on("real_group"):
+        if self._directory or self._is_final or variables.is_on("real_group"):
+            return
+        is_django = frameworks.django_test_state() is not None
+        # Django's runner replaces the databases of all threads, so none of them can be doing real work.
+        if not is_django and (thread := _other_thread()):
+            _log.warning(
+                "%s: the tests use the real group, because the thread %r may be using it for real work. To give them "
+                "a temporary group, run pytest in a separate process.",
+                *(self._caller.name, thread),
+            )
+            self._is_real = True
+            return
+        if not self._is_real:
             return
         loop = self._caller.loop_with_engine
         if self._caller.serving.evidence is not Evidence.NONE or (loop is not None and loop.local.requests.held):
             return
         # Django's scripts have to load the apps before the tests. Any other program's watches are real work.
         has_state = self._caller.loses_state_at_stop()
-        if (not has_state or frameworks.django_test_state() is not None) and self._find_directory():
+        if (not has_state or is_django) and self._find_directory():
             if has_state:
                 _log.warning(
                     "%s: Django's test runner has started, so the watches and ephemeral keys in the real group have "
@@ -170,3 +184,9 @@ class TemporaryGroup(GroupChoice):
         except OSError:
             return False
         return True
+
+
+def _other_thread() -> str:
+    """Return the name of one of the application's threads other than the current one, or "" if there is none."""
+    names = (thread.name for thread in threading.enumerate() if thread is not threading.current_thread())
+    return next((name for name in names if not name.startswith("coord-")), "")

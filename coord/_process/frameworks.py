@@ -102,20 +102,24 @@ def is_under_test(*, inherited: bool = True) -> bool:
 
 
 def _has_signs_of_tests() -> bool:
-    if is_test_run() or _program() in (*_TEST_RUNNERS, *_POSSIBLE_TEST_RUNNERS) or _django_command() == "test":
-        return True
+    is_runner = _program() in (*_TEST_RUNNERS, *_POSSIBLE_TEST_RUNNERS) or _django_command() == "test"
+    return is_runner or is_test_run() or _main_has_test_cases()
+
+
+def _main_has_test_cases() -> bool:
     test_case = getattr(sys.modules.get("unittest"), "TestCase", ())
     values = list(getattr(sys.modules.get("__main__"), "__dict__", {}).values())
     return any(issubclass(type(value), type) and issubclass(value, test_case) for value in values)
 
 
 def django_test_state() -> Any:
-    """Return the state that Django keeps while its test environment is set up, or None.
+    """Return the state that Django keeps while its test environment is set up for tests, or None.
 
     The public signs are ambiguous. For example, the locmem email backend creates the outbox even in a server.
     """
-    state = getattr(imported("django.test.utils"), "_TestState", None)
-    return getattr(state, "saved_data", None)
+    state = getattr(getattr(imported("django.test.utils"), "_TestState", None), "saved_data", None)
+    # A shell or a script that renders pages sets the environment up just for Django's test client.
+    return state if state is not None and (imported("django.test.runner") or _main_has_test_cases()) else None
 
 
 def is_interactive() -> bool:

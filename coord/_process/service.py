@@ -22,7 +22,10 @@ def evidence() -> str:
         if os.environ.get("SYSTEMD_EXEC_PID") == str(session) and "MANAGERPID" not in os.environ:
             return "it belongs to a systemd unit"
     settings = getattr(imported("django.conf"), "settings", None)
+    if settings is None or not settings.configured:
+        return ""
+    # Django's runner restores DEBUG by assigning it, which looks explicit in settings that have no module.
+    if settings.SETTINGS_MODULE is None and imported("django.test.runner"):
+        return ""
     # False is also Django's default, which a script or a minimal project leaves unchanged.
-    if settings is not None and settings.configured and settings.is_overridden("DEBUG") and not settings.DEBUG:
-        return "Django's DEBUG is false"
-    return ""
+    return "Django's DEBUG is false" if settings.is_overridden("DEBUG") and not settings.DEBUG else ""

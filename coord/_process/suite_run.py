@@ -48,7 +48,9 @@ _followers: forks.WeakOrderedSet[Follower] = forks.WeakOrderedSet()
 def follow(follower: Follower) -> None:
     """Notify `follower` of the test runs of this process, for as long as it exists."""
     _followers.add(follower)
-    # Django has no signal for the start of a test run, but its runner calls the system checks before the first test.
+    # Django has no signal for the start of a test run, but its runner migrates and calls the system checks first.
+    if (signals := imported("django.db.models.signals")) is not None:
+        signals.pre_migrate.connect(_check_django)
     if (checks := imported("django.core.checks")) is not None:
         checks.register(_check_django)
 

@@ -34,7 +34,7 @@ def test_billiard():
 DJANGO_TEST_ENVIRONMENT = """
 import weakref
 from django.conf import settings
-from django.test import utils
+from django.test import runner, utils
 from coord._process.frameworks import django_test_state
 
 settings.configure()

@@ -178,6 +178,57 @@ def test_only_django_ends_an_ephemeral_key_from_before_the_tests(run, runner, ke
     assert ("ephemeral keys in the real group have ended" in printed) == (runner == "django")
 
 
+@pytest.mark.parametrize("before", ["", "shop.here.config.get('work')"], ids=["unused", "used"])
+def test_a_thread_that_works_during_pytest_keeps_the_real_group(run, real_keys, before):
+    program = f"""
+import concurrent.futures, shop
+{before}
+shop.pool = concurrent.futures.ThreadPoolExecutor(1)
+shop.pool.submit(int).result()
+{RUNNERS["pytest"]}
+"""
+    test = "import shop\ndef test(): shop.pool.submit(shop.here.config.put, 'work', True).result()"
+    assert "temporary group instead" not in run("-c", program, test_shop=test)
+    assert real_keys() == {"work"}
+
+
+def test_a_script_that_sets_up_djangos_environment_for_its_own_tests(run, tmp_path):
+    pytest.importorskip("django")
+    test = f"{TEST}\nimport django.test; django.setup(); django.test.utils.setup_test_environment(); unittest.main()"
+    assert "Ran 2 tests" in run("test_shop.py", test_shop=test)
+    assert not (tmp_path / "real").exists()
+
+
+def test_migrations_of_the_test_database_stay_away_from_the_real_group(run, real_keys):
+    pytest.importorskip("django")
+    before = """
+import django; django.setup()
+from django.db.models.signals import post_migrate
+from shop import here
+here.config["before"] = True
+post_migrate.connect(lambda **arguments: print("migrated", here.config.put("seeded", True)), weak=False)
+"""
+    settings = f"{SETTINGS}\nINSTALLED_APPS += ['django.contrib.contenttypes']\n"
+    settings += "DATABASES = {'default': {'ENGINE': 'django.db.backends.sqlite3', 'NAME': ':memory:'}}"
+    test = "import django.test\nclass Test(django.test.TestCase):\n    def test(self): pass"
+    assert "migrated" in run("-c", before + RUNNERS["django"], settings=settings, test_shop=test)
+    assert real_keys() == {"before"}
+
+
+def test_djangos_runner_does_not_turn_a_script_into_a_service(run):
+    pytest.importorskip("django")
+    before = "import django.conf; django.conf.settings.configure()"
+    after = "from coord._process import service; assert 'DEBUG' not in service.evidence()"
+    run("-c", f"{before}\n{RUNNERS['django']}\n{after}")
+
+
+def test_a_script_that_renders_pages_with_djangos_test_client_gets_the_real_group(run, real_keys):
+    pytest.importorskip("django")
+    before = "import django.test; django.setup(); django.test.utils.setup_test_environment()"
+    run("-c", f"{before}; django.test.Client().get('/'); from shop import here; here.config['work'] = True")
+    assert real_keys() == {"work"}
+
+
 def test_exit_handlers_of_tests_stay_away_from_the_real_group(run, tmp_path):
     shop = f"{SHOP}import atexit; atexit.register(lambda: print('wrote', here.config.put('exit', True)))"
     assert "wrote" in run("-c", RUNNERS["pytest"], shop=shop)

@@ -2,6 +2,7 @@
 
 import pytest
 
+import coord
 from support.waiting import until
 
 
@@ -106,10 +107,21 @@ def test_delete_prefix_refuses_a_prefix_that_covers_coords_own_keys(here, cfg):
 
 
 @pytest.mark.parametrize("prefix", ["sessions/*", "sess*", "*", "coord/counter/*"])
-def test_a_prefix_that_decides_a_write_is_not_a_pattern(cfg, prefix):
+def test_a_prefix_to_delete_is_not_a_pattern(cfg, prefix):
     cfg.put("sessions/ada", 1)
     with pytest.raises(ValueError, match="Nothing was deleted"):
         cfg.delete_prefix(prefix)
-    with pytest.raises(ValueError, match="not a pattern"):
-        cfg.transaction().require_empty(prefix)
     assert cfg.keys() == ["sessions/ada"]
+
+
+def test_a_required_prefix_may_end_with_a_literal_star(cfg):
+    """Absent keys cannot be named one by one, so a refusal would leave no way to write this requirement."""
+
+    def add_default_route(method):
+        with cfg.transaction() as change:
+            change.require_empty("routes/*")
+            change.put(f"routes/*:{method}", 1)
+
+    add_default_route("GET")
+    with pytest.raises(coord.Conflict):
+        add_default_route("POST")

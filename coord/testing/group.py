@@ -19,6 +19,7 @@ from coord._consensus.raft.roles import LEADER
 from coord._durations import in_seconds
 from coord._entry_points.node import Node
 from coord._features.calls.caller import caller_of
+from coord._features.config.direct_writes import outside_blocks
 from coord._features.pickles import publish
 from coord._features.usage.callbacks import check_ignored, check_result, check_sync
 from coord._member.replica import Replica, member_of
@@ -377,7 +378,8 @@ class Group:
         """
         self._virtual_only("after()", "use a threading.Timer, or make the blocking call in another thread")
         assert isinstance(self._runtime, VirtualTimeRuntime)
-        self._runtime.simulation.timeline.after(in_seconds(seconds, "seconds"), _checked(action, "after"), *arguments)
+        event = outside_blocks()(_checked(action, "after"))
+        self._runtime.simulation.timeline.after(in_seconds(seconds, "seconds"), event, *arguments)
 
     def describe(self) -> str:
         """Return the state of the group as multi-line text. Never blocks."""

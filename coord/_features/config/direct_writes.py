@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import weakref
+from collections.abc import Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
 
 from coord._features.calls.caller import Caller
@@ -28,6 +30,16 @@ class EmptyBlock:
 
 #: The references are weak, because an interrupt can skip the end of a block.
 _blocks: ContextVar[tuple[weakref.ref[EmptyBlock], ...]] = ContextVar("coord.empty_blocks", default=())
+
+
+@contextmanager
+def outside_blocks() -> Iterator[None]:
+    """Allow direct writes in code that only borrows the thread of a block, as a simulated event does."""
+    token = _blocks.set(())
+    try:
+        yield
+    finally:
+        _blocks.reset(token)
 
 
 def _scope_of(caller: Caller) -> tuple[object, ...]:

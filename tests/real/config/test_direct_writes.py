@@ -13,6 +13,7 @@ import pytest
 import coord
 import coord.aio
 from coord._features.config import direct_writes
+from coord.testing import Group
 from support.node_group import STEADY
 
 WRITES = {
@@ -135,6 +136,17 @@ def test_another_thread_is_unaffected(here):
         with here.config.transaction():
             pool.submit(here.config.put, "k", 2).result()
     assert here.config["k"] == 2
+
+
+def test_a_simulated_event_is_unaffected():
+    with Group(members=1, virtual=True) as group:
+        config = group.leader().config
+        group.after(0.5, config.put, "k", 2)
+        with config.transaction():
+            group.run(1.0)
+            with refusal():
+                config["k"] = 3
+        assert config["k"] == 2
 
 
 def test_another_process_id_is_unaffected(here, monkeypatch):

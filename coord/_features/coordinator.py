@@ -690,9 +690,10 @@ class Coordinator:
         a day must match both. For the first Monday, use `0 9 * * MON#1`.
 
         Declaring a name again needs `replace=True`, because a loop would otherwise keep only its last function. There
-        are two exceptions, both for the same timetable. You may pass the very same function again. In a test, in a
-        notebook, or when its module is executed again, a function also replaces one with the same name and source file.
-        To run a function on two schedules, register the undecorated function under two names.
+        are two exceptions, both for the same timetable. You may pass the very same function again, or a `partial` of it
+        with equal arguments. In a test, in a notebook, or when its module is executed again, a function also replaces
+        one with the same name and source file. To run a function on two schedules, register the undecorated function
+        under two names.
 
         Raises ConfigurationError for an invalid argument, or if the name is already declared and `replace` is false.
         Raises TypeError if the function has other required parameters, or is a coroutine or generator function.

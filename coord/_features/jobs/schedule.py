@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from functools import partial
@@ -123,10 +124,18 @@ def declare_set(declared: SetDefinition, function: Decorated, declaration: Decla
     _notify_timer(declared.caller, declared.name)
 
 
+def _is_same(one: object, other: object) -> bool:
+    # A module that is executed again creates a new partial, even of a function from a module that is not.
+    if isinstance(one, partial) and isinstance(other, partial):
+        with suppress(ValueError):  # arrays have no single answer
+            return (one.func, one.args, one.keywords) == (other.func, other.args, other.keywords)
+    return one == other
+
+
 def _check_redeclaration(caller: Caller, name: str, declaration: Declaration) -> None:
     """Raise ConfigurationError unless dropping the function of the schedule or set `name` loses no work."""
     older = _DECLARATIONS.get(caller).get(name, declaration)
-    if declaration.function != older.function and not declaration.replaces(older, caller):
+    if not declaration.replaces(older, caller) and not _is_same(declaration.function, older.function):
         raise ConfigurationError(
             f"{name!r} is declared twice. It already runs {older.source.name} from {older.source.file}, which another "
             f"function from {declaration.source.file} would replace. Give each schedule and set its own name, or pass "

@@ -166,3 +166,12 @@ def test_a_notebook_declares_a_schedule_again_from_another_cell(project, here, p
     namespace = {"__name__": "__main__"}
     for cell in "<cell 1>", "<cell 2>":
         exec(compile(JOBS.format(prefix=prefix), cell, "exec"), namespace)
+
+
+def test_a_reload_may_declare_an_equal_partial_of_an_imported_function(project, here):
+    project.declare = lambda function: here.schedule("cleanup", "@yearly")(function)
+    tickets = project.load("tickets", "{prefix}def cleanup(days): ...")
+    source = "import functools, project, tickets\nproject.declare(functools.partial(tickets.cleanup, days=3))"
+    importlib.reload(project.load("orders", source))
+    with pytest.raises(coord.ConfigurationError, match="declared twice"):
+        project.declare(partial(tickets.cleanup, days=4))

@@ -70,6 +70,8 @@ _log = Log("coord.jobs")
 
 
 _ATTEMPTS_MAX = 1_000_000
+#: A call waits for a renewal because its process may exit next, but only briefly, because it already has its result.
+_RENEWAL_WAIT_SECONDS = 1.0
 
 _SKIP_REASONS = {
     DONE: "it has already completed",
@@ -293,7 +295,7 @@ class JobSettings:
         timeout, time_limit = in_seconds(timeout), in_seconds(time_limit, "time_limit")
         self._renews = keep is DEFAULT_KEEP
         retry, keep = in_seconds(retry, "retry"), KEEP_SECONDS if self._renews else in_seconds(keep, "keep")
-        timeout_seconds(timeout, 0.0)
+        self._renewal_wait = min(timeout_seconds(timeout, _RENEWAL_WAIT_SECONDS), _RENEWAL_WAIT_SECONDS)
         if attempts is not None:
             check_number("attempts", attempts, 1, _ATTEMPTS_MAX)
         for what, seconds in (("retry", retry), ("keep", keep)):
@@ -349,6 +351,7 @@ class JobSettings:
             is_scheduled=self._is_scheduled,
             has_own_lock=self._lock_per_key,
             renews=self._renews,
+            renewal_wait=self._renewal_wait,
             is_resumable=not function.takes("hold"),
             grace_end=grace_end,
             next_start=next_start,

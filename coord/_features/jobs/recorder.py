@@ -101,8 +101,10 @@ class RunRecorder:
         if check.key_reused and (self._history is None or self._history.reject(self._period.name, self._period.key)):
             self._store.warn(rules.key_reused_warning(self._period))
         with suppress(*self._store.errors):  # the outcome stays the same, and the next call repeats the renewal
-            if (renewal := check.renewal or rules.key_renewal(self._period, read, self._store.now())) is not None:
-                self._store.commit(renewal)
+            if check.renewal is not None:
+                self._store.commit(check.renewal)
+            elif (renewal := rules.key_renewal(self._period, read, self._store.now())) is not None:
+                self._store.commit_unchecked(renewal, self._period.renewal_wait)
 
 
 def record_cancellation(store: JobStore, path: str, started: RunRecord, failure: rules.Failure) -> None:

@@ -115,6 +115,8 @@ class Period(NamedTuple):
     next_start: float = math.inf
     #: Whether a call that finds its explicit key done renews the record. See `key_renewal`.
     renews: bool = False
+    #: The seconds for which a call waits for that renewal.
+    renewal_wait: float = 0.0
 
     def delay(self, tries: int) -> float:
         """Return the retry delay in seconds if attempt number `tries` fails."""

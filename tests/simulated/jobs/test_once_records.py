@@ -370,7 +370,7 @@ def test_the_current_period_gets_no_ttl_from_a_call_with_its_key(start, ahead):
     assert outcome(job, key="acme") == "done" and record_of_invoice(node).expires is None
 
 
-@pytest.mark.parametrize("step", ["read", "commit"])
+@pytest.mark.parametrize("step", ["read", "commit_unchecked"])
 def test_a_failed_renewal_does_not_fail_the_call(start, ahead, monkeypatch, step):
     node = start()["a"]
     invoice(node)
@@ -386,6 +386,22 @@ def test_a_failed_renewal_does_not_fail_the_call(start, ahead, monkeypatch, step
         patch.setattr(CoordinatorStore, step, refuse)
         assert (invoice(node), record_of_invoice(node).version) == ("done", 2)
     assert (invoice(node), record_of_invoice(node).version) == ("done", 3)
+
+
+@pytest.mark.parametrize(("options", "seconds"), [({}, 1.0), ({"timeout": 0.2}, 0.2), ({"timeout": 0}, 0.0)])
+def test_a_renewal_during_an_outage_delays_the_call_only_briefly(start, ahead, options, seconds):
+    group = start(members=3)
+    node = group.followers()[0]
+    invoice(node)
+    group.wait_converged()
+    ahead.update(dict.fromkeys("abc", DAY))
+    group.partition("a", "b", "c")
+    before = group.now
+    assert invoice(node, **options) == "done"
+    assert group.now - before == pytest.approx(seconds, abs=0.05)
+    group.heal()
+    group.run(10.0)
+    assert "changed" in record_of_invoice(node).value, "the renewal continues after the call"
 
 
 # -- polling without the lock

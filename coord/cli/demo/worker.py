@@ -11,7 +11,7 @@ import queue
 import shutil
 import sys
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from contextlib import ExitStack, closing
 from functools import partial
 from pathlib import Path
@@ -41,9 +41,10 @@ class Worker:
         self._should_stall = False
 
         @here.on_leader
-        def lead(leadership: coord.Leadership) -> None:
+        def lead(leadership: coord.Leadership) -> Generator[None]:
             self._leadership = leadership
             journal.write("elected", token=leadership.token)
+            yield
 
         @here.locked("invoices")
         def write_invoice(hold: coord.Hold) -> None:

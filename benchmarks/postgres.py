@@ -159,7 +159,7 @@ def _idle_worker(
 ) -> list[float]:
     """Return the queries, the CPU time and the received bytes, each per second."""
     here = coord.connect(address, group=group, timeout=_START_SECONDS)
-    here.on_leader(lambda leadership: None)
+    here.on_leader(lambda leadership: (yield))
     here.schedule("report", "0 2 * * *", tz="UTC")(lambda due: None)
     wait_for_all()
     time.sleep(min(5, seconds))

@@ -4,6 +4,7 @@ A line that ignores an error is a mistake that mypy must report, because strict 
 """
 
 import asyncio
+from collections.abc import Generator
 from datetime import UTC, datetime, timedelta
 from typing import assert_type
 from zoneinfo import ZoneInfo
@@ -125,8 +126,8 @@ def tidy() -> None:
 
 
 @here.on_leader
-def elected() -> int:
-    return 0
+def elected() -> Generator[int]:
+    yield 0
 
 
 @here.election("x").on_elected

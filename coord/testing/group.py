@@ -89,7 +89,8 @@ class Group:
     Only blocking calls advance virtual time, so use `wait_until` instead of polling with local reads. Event loops do
     not advance it, and other threads get a RuntimeError. Callbacks run in your thread, one at a time for each member,
     and may block. `concurrent.futures.wait` and `as_completed` raise an error. So does a wait without a timeout, after
-    600 virtual seconds.
+    600 virtual seconds. A leader or shard function should therefore `yield` instead of waiting for `stopping`. The
+    wrappers of `wrap_work` then surround its two parts separately.
 
     Schedules run as virtual time advances, and the simulated wall clock starts at 2026-01-01 00:00 UTC. Every heartbeat
     is simulated, so one virtual hour takes several real seconds. Use short intervals in tests. Virtual time does not

@@ -161,6 +161,8 @@ class _NoTransport:
 class VirtualLoop(Loop):
     """A node's loop that is backed by a simulated process instead of a thread."""
 
+    is_virtual = True
+
     has_threads = False
 
     def __init__(self, runtime: VirtualTimeRuntime, name: str) -> None:

@@ -7,13 +7,20 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Callable, Generator
 from contextlib import aclosing, asynccontextmanager, closing, contextmanager
+from contextvars import copy_context
+from functools import partial
 from inspect import isasyncgenfunction, isawaitable
 from typing import Any
 
+from coord._features.callables import ignoring_arguments
 from coord._features.elections.leadership import Leadership
+from coord._features.locks.hold_state import state_of
 from coord._features.usage.callbacks import implementation, is_async, name_of
 from coord._features.usage.decorator_order import wraps_generator
 from coord._features.work import AsyncHook
+
+#: Receives the rest of a function as a hook, and calls that hook when the term ends.
+Suspend = Callable[[Callable[[Leadership], None]], None]
 
 _ENDED = object()
 
@@ -39,17 +46,27 @@ def may_yield(function: Callable[..., object]) -> bool:
     return wraps_generator(function) or wraps_generator(implementation(function))
 
 
-def resumed_at_end(hook: Callable[..., Any]) -> Callable[..., Any]:
-    """Return a hook that calls `hook`. If `hook` yields, that call lasts until its cleanup has ended."""
+def resumed_at_end(
+    hook: Callable[..., Any], suspend: Suspend, *, may_omit_parameter: bool = False
+) -> Callable[..., Any]:
+    """Return a hook that calls `hook`. If `hook` yields, that call lasts until its cleanup has ended.
+
+    Virtual time has only the test's thread, which must not wait for the term's end. There, the call passes the cleanup
+    to `suspend`, and returns.
+    """
     function = hook.function if isinstance(hook, AsyncHook) else hook
-    if is_async(function):
-        return hook
     name = name_of(hook)
+    # As for a coroutine function, the task must enter the application's wrappers.
+    is_in_task = isasyncgenfunction(implementation(function))
+    if may_omit_parameter:
+        function = ignoring_arguments(function)
+    if is_async(function):
+        return AsyncHook(function, hook.wait) if isinstance(hook, AsyncHook) else function
 
     def call(leadership: Leadership) -> object:
         result = function(leadership)
         if isinstance(result, Generator | _MANAGER):
-            _run(result if isinstance(result, Generator) else _inside(result), leadership, name)
+            _run(result if isinstance(result, Generator) else _inside(result), leadership, name, suspend)
             return None
         if isinstance(result, AsyncGenerator | _ASYNC_MANAGER):
             return _run_async(result if isinstance(result, AsyncGenerator) else _inside_async(result), leadership, name)
@@ -62,15 +79,24 @@ def resumed_at_end(hook: Callable[..., Any]) -> Callable[..., Any]:
     call.__qualname__ = call_in_task.__qualname__ = name
     if not isinstance(hook, AsyncHook):
         return call
-    # As for a coroutine function, the task must enter the application's wrappers.
-    return AsyncHook(call_in_task if isasyncgenfunction(implementation(function)) else call, hook.wait)
+    return AsyncHook(call_in_task if is_in_task else call, hook.wait)
 
 
-def _run(steps: Generator[object], leadership: Leadership, name: str) -> None:
-    with closing(steps):
-        if next(steps, _ENDED) is not _ENDED:
+def _run(steps: Generator[object], leadership: Leadership, name: str, suspend: Suspend) -> None:
+    # A `with` block around `yield` must end in the context in which it started, even in a later call.
+    advance = partial(copy_context().run, next, steps, _ENDED)
+
+    def finish(leadership: Leadership) -> None:
+        with closing(steps):
             leadership.stopping.wait()
-            _check_ended(next(steps, _ENDED), name)
+            _check_ended(advance(), name)
+
+    if advance() is _ENDED:
+        return
+    if state_of(leadership).loop.is_virtual and not leadership.stopping.is_set():
+        suspend(finish)
+    else:
+        finish(leadership)
 
 
 async def _run_async(steps: AsyncGenerator[object], leadership: Leadership, name: str) -> None:

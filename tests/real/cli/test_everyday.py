@@ -423,7 +423,7 @@ def test_doctor(group):
 
 
 def test_worker(group):
-    code = "import coord\nhere = coord.from_env()\nhere.on_leader(lambda: print('leading', flush=True))\n"
+    code = "import coord\nhere = coord.from_env()\nhere.on_leader(lambda: (yield print('leading', flush=True)))\n"
     (group.directory / "shop.py").write_text(code)
     if group.deployment == "embedded":
         group.variables.update(

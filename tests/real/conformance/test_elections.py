@@ -328,7 +328,7 @@ def test_handles_work_from_the_start_to_the_stop(create, entry):
 @pytest.mark.only_on("fork")
 def test_a_forked_child_does_not_inherit_the_leadership(here, fork, name):
     election, leaderships = here.election(name), SimpleQueue()
-    election.on_elected(leaderships.put)
+    election.on_elected(lambda leadership: (yield leaderships.put(leadership)))
     election.volunteer()
     inherited = leaderships.get(timeout=MAX_WAIT)
     sequencer = inherited.sequencer

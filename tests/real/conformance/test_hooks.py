@@ -83,7 +83,7 @@ def test_hooks_are_called_in_order_once_for_each_term(here, fork, name):
     assert election.on_elected(first) is first
     assert election.on_revoked(revoked) is revoked
     with pytest.raises(coord.ConfigurationError, match="second on_elected function"):
-        election.on_elected(lambda leadership: calls.put("second"))
+        election.on_elected(lambda leadership: (yield calls.put("second")))
     fork()
     for end, reason in ((election.resign, "resigned"), (election.close, "closed")):
         election.volunteer()
@@ -224,7 +224,7 @@ def test_stop_ends_the_work_before_the_successor_begins(here, other, name):
         events.put("stopped" if leadership.held() else "too late")
 
     election.on_revoked(lambda leadership, reason: events.put(reason))
-    successor.on_elected(lambda leadership: events.put("successor"))
+    successor.on_elected(lambda leadership: (yield events.put("successor")))
     election.volunteer()
     assert events.get(timeout=MAX_WAIT) == "began"
     successor.volunteer()

@@ -134,7 +134,7 @@ def finish_step(leader, other, form, ending):
             )
         else:
             rival = other.election(work.name)
-            rival.on_elected(lambda: seen.append(other.config.get("step")))
+            rival.on_elected(lambda: (yield seen.append(other.config.get("step"))))
             start = rival.volunteer
         if form != "shards":
             start()

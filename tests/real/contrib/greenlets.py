@@ -77,7 +77,7 @@ def main(directory: str) -> None:
         say("a greenlet watches", seen.get(30).value)
         watch.close()
         led: list[int] = []
-        node.on_leader(lambda leadership: led.append(leadership.token))
+        node.on_leader(lambda leadership: (yield led.append(leadership.token)))
         until(lambda: led, "the node leads")
         say("the member serves while a greenlet blocks all others", serves_while_the_gil_is_held(directory))
         say("the node was elected once", node.config.get("from outside", linearizable=True) and len(led) == 1)

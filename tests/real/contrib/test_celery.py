@@ -94,6 +94,7 @@ def report(args, retval, **details):
 def begin():
     for name in CALLS:
         tick.delay(name)
+    yield
 """
 
 

@@ -37,7 +37,7 @@ gevent.__version__ = sys.argv[1]
 here = coord.from_env(data_dir=os.environ["DATA"])
 app = flask.Flask(__name__)
 Coord(here, app)
-here.on_leader(lambda leadership: print("the work runs", flush=True))
+here.on_leader(lambda leadership: (yield print("the work runs", flush=True)))
 app.run(port=0, debug=sys.argv[2] == "True")
 """
 

@@ -16,6 +16,7 @@ else:
 @here.on_leader
 def lead(leadership):
     here.config["leader"] = os.getpid()
+    yield
 
 
 if os.environ["RULE"] == "open":

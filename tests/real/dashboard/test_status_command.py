@@ -55,7 +55,7 @@ def check_elections(here, flags):
     def shows(pattern, *command):
         until(lambda: re.search(pattern, output(*command, *flags), re.MULTILINE), pattern)
 
-    here.on_leader(lambda: 1 / 0)
+    here.on_leader(lambda leadership: 1 / 0)
     here.shards("mail", count=1).on_assigned(lambda shard: 1 / 0)
     for _ in range(2):
         here.election("beat").volunteer()

@@ -179,7 +179,7 @@ def _elections(here):
 
     def add(number):
         election = here.election(f"election {number}")
-        election.on_elected(elected.put)
+        election.on_elected(lambda leadership: (yield elected.put(leadership)))
         election.volunteer()
         elected.get(timeout=MAX_WAIT)
 

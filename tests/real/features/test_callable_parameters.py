@@ -192,6 +192,8 @@ BACKGROUND = {
     "Transactions.register(work)": work,
 }
 CASES = RAISING | CALLBACKS | BACKGROUND
+#: These accept a generator function.
+YIELDING = {"Coordinator.on_leader(fn)", "Election.on_elected(fn)", "Shards.on_assigned(fn)"}
 
 
 async def async_watch(node, fn, called):
@@ -338,7 +340,7 @@ async def async_generator(*arguments):
 def test_a_function_whose_body_would_not_run_is_rejected(node, label):
     called = threading.Event()
     called.set()
-    for fn in (coroutine, generator, async_generator):
+    for fn in (coroutine, async_generator) if label in YIELDING else (coroutine, generator, async_generator):
         with pytest.raises(TypeError, match=f"{fn.__name__} is a coroutine or generator function"):
             CASES[label](node, fn, called)
 

@@ -115,7 +115,7 @@ def test_hooks_may_omit_their_parameters():
         return functools.wraps(fn)(lambda leadership: fn())
 
     with coord.Node(registry=None) as here:
-        here.on_leader(lambda: calls.append("plain"))
+        here.on_leader(lambda: (yield calls.append("plain")))
         hooks = {
             "transparent": transparent(lambda: calls.append("transparent")),
             "consuming": consuming(lambda: calls.append("consuming")),
@@ -124,6 +124,7 @@ def test_hooks_may_omit_their_parameters():
         for name, hook in hooks.items():
             election = here.election(name)
             election.on_elected(hook)
+            election.on_revoked(lambda: None)
             election.volunteer()
         until(lambda: len(calls) == 4, "the hooks")
         assert set(calls) == {"plain", *hooks}
@@ -144,6 +145,7 @@ def test_async_hooks_may_omit_their_parameters():
             @here.on_leader
             async def lead():
                 elected.set()
+                await asyncio.Future()
 
             election = here.election("x")
 

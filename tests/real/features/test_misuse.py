@@ -151,7 +151,10 @@ async def hook_above_contextmanager(here, wrong):
 
     ended = []
     here.wrap_work(lambda work: closing(SimpleNamespace(close=lambda: ended.append(work))))
-    here.on_leader(lead if wrong else use)
+    election = here.election("x")
+    election.on_revoked(lead if wrong else use)
+    async with election.lead():
+        pass
     await asyncio.to_thread(until, lambda: ended)
 
 

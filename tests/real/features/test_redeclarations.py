@@ -109,9 +109,9 @@ def test_only_a_redeclaration_replaces_a_hook(project, hooks, monkeypatch, place
 
 
 def test_two_lambdas_are_different_functions_in_a_test(here):
-    here.on_leader(lambda: None)
+    here.on_leader(lambda: (yield))
     with pytest.raises(coord.ConfigurationError, match="second on_leader function"):
-        here.on_leader(lambda: None)
+        here.on_leader(lambda: (yield))
 
 
 @pytest.mark.parametrize("kind", ["schedule", "schedule_set"])

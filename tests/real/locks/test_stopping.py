@@ -197,7 +197,7 @@ def test_a_stop_waits_for_a_lost_leader_only_call_while_that_has_the_lock(run, c
         election = here.sync.election("leader", lock_delay=0.5 if passes_on else 60)
 
         @election.on_elected
-        def hook():
+        def hook(leadership):
             hook_runs.set()
             until(lambda: moment != "during a hook's cleanup" or election._candidate._is_closed_by_stop)
 

@@ -31,7 +31,7 @@ def test_an_idle_member_writes_only_once_it_is_scraped(tmp_path, monkeypatch):
         return versions() == before
 
     with coord.open(data_dir=tmp_path, registry=registry, mode="thread") as here:
-        here.on_leader(lambda leadership: None)
+        here.on_leader(lambda leadership: (yield))
         until(is_quiet, "a period without writes")
         list(registry.collect())
         assert not is_quiet()

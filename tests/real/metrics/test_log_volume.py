@@ -30,7 +30,7 @@ started = threading.Barrier(5)
 listed = threading.Event()
 logging.getLogger("coord.jobs").addFilter(lambda record: listed.set() or True)
 here.schedule("report", "0 2 29 2 *")(lambda: None)
-here.on_leader(lambda leadership: started.wait())
+here.on_leader(lambda leadership: (yield started.wait()))
 here.shards("items", count=3).on_assigned(lambda shard: (started.wait(), shard.stopping.wait()))
 with here.lock("migrate"):
     pass
@@ -89,7 +89,7 @@ def test_unserved_work_is_not_reported_during_the_wait_for_a_migration_and_is_re
         with other.lock("migrate"):
             waiting = pool.submit(lambda: here.lock("migrate").acquire().release())
             until(lambda: other.lock("migrate").describe().waiting)
-            here.on_leader(lambda leadership: None)
+            here.on_leader(lambda leadership: (yield))
             time.sleep(3)  # several checks
             assert "No process serves" not in caplog.text
         waiting.result()

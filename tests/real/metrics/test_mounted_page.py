@@ -188,7 +188,7 @@ def test_a_crashing_leader_under_a_strict_policy_and_without_a_trailing_slash(br
         return mount(environ | {"PATH_INFO": path}, lambda status, headers: start_response(status, [*headers, policy]))
 
     @here.on_leader
-    def send_alerts():
+    def send_alerts(leadership):
         raise OSError(HOSTILE)
 
     run_job(here, "payroll", "1", ago=60, took=1)

@@ -194,7 +194,7 @@ def session_callback_health_check_and_recovery_continue() -> None:
 @scenario
 def a_candidate_leads_in_a_child_that_never_calls_the_handle() -> None:
     here, leaders = open_here(attach_after=0.01), []
-    here.on_leader(lambda leadership: leaders.append(os.getpid()))
+    here.on_leader(lambda leadership: (yield leaders.append(os.getpid())))
     closed = here.election("closed")
     closed.close()
     until(lambda: leaders, "the parent leads")
@@ -260,7 +260,7 @@ def without_attach_iterators_raise_in_the_child() -> None:
 @scenario
 def a_stopped_handle_stays_stopped_in_the_child_until_it_is_started() -> None:
     here, leaders = open_here(attach_after=0.01), []
-    here.on_leader(lambda leadership: leaders.append(os.getpid()))
+    here.on_leader(lambda leadership: (yield leaders.append(os.getpid())))
     here.stop()
 
     def check() -> None:

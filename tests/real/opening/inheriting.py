@@ -28,7 +28,7 @@ def main(directory: str) -> None:
     who = "parent"
     led: list[str] = []
     job = here.leader_only("jobs")(lambda: "done")
-    election.on_elected(lambda leadership: led.append(who))
+    election.on_elected(lambda leadership: (yield led.append(who)))
     election.volunteer()
     until(lambda: led, "the parent leads")
     config["k"] = 1

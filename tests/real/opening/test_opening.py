@@ -46,7 +46,7 @@ def test_a_lazy_handle_starts_at_its_first_use(opened: Opener, directory: Path) 
     lazy = opened("a", lazy=True)
     led: list[str] = []
     states: list[str] = []
-    lazy.on_leader(lambda leadership: led.append("here"))
+    lazy.on_leader(lambda leadership: (yield led.append("here")))
     lazy.session.on_change(states.append)
     job = lazy.leader_only("jobs")(lambda: "done")
     config, lock = lazy.config, lazy.lock("x")

@@ -53,7 +53,7 @@ def test_restart_opens_a_new_session_and_old_holds_stay_lost(opened: Opener) -> 
 def test_decorators_work_in_every_run(opened: Opener, lazy: bool) -> None:
     here = opened(lazy=lazy)
     terms: Queue[coord.Leadership] = Queue()
-    here.on_leader(terms.put)
+    here.on_leader(lambda leadership: (yield terms.put(leadership)))
     job = here.once("job", key="none")(lambda: "ran")
     locked = here.locked("x")(lambda: "locked")
     leading = here.leader_only("jobs")(lambda: "led")
@@ -169,7 +169,7 @@ def test_a_lazy_handle_retries_after_its_client_has_failed_to_attach(
     opened: Opener, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     here, led = opened(lazy=True), threading.Event()
-    here.on_leader(lambda leadership: led.set())
+    here.on_leader(lambda leadership: (yield led.set()))
     with monkeypatch.context() as patch:
         patch.setattr(ClientBackend, "_await_attached", lambda *arguments: False)
         with pytest.raises(coord.Unavailable):

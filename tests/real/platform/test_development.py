@@ -28,6 +28,7 @@ here = coord.from_env(data_dir="shared", metrics=9464)
 @here.on_leader
 def lead(leadership):
     print("this worker is the leader")
+    yield
 @here.schedule("report", 2)
 def send_report(due):
     with here.lock("reports"):

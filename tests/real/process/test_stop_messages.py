@@ -31,7 +31,7 @@ def test_a_stack_keeps_its_lines_and_escapes_the_applications_text(caplog) -> No
     started = threading.Event()
     may_end = threading.Event()
     scope = {"started": started, "may_end": may_end}
-    source = f"def build():\n    started.set()\n    may_end.wait({MAX_WAIT})"
+    source = f"def build(leadership):\n    started.set()\n    may_end.wait({MAX_WAIT})"
     exec(compile(source, "app\nERROR forged\x1b.py", "exec"), scope)
     with coord.Node(registry=None, options=STEADY) as node:
         election = node.election("job", stop_timeout=0.1)
@@ -105,7 +105,7 @@ def test_each_step_of_an_exit_logs_the_whole_wait(caplog) -> None:
         may_end.wait(MAX_WAIT)
 
     with coord.Node(registry=None, options=STEADY) as node, ThreadPoolExecutor() as pool:
-        node.on_leader(lambda: work())
+        node.on_leader(lambda leadership: work())
         pool.submit(node.once("export", key="today")(work))
         started.wait(MAX_WAIT)
         procedure.advance([caller_of(node)], StopPhase.DRAINING, 0.6)

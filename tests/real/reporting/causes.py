@@ -241,7 +241,7 @@ def failed_key(site, monkeypatch):
 
 def failed_hook(site, monkeypatch):
     web = site.join("web")
-    web.on_leader(lambda: fail())
+    web.on_leader(lambda leadership: fail())
     return Caused(web, "election 'leader'")
 
 

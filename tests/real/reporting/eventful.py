@@ -76,7 +76,7 @@ def _add_elections(site, web, worker):
 
     has_failed = threading.Event()
     poller = web.election("poller", stop_timeout=_LONG)
-    poller.on_elected(lambda: fail())
+    poller.on_elected(lambda leadership: fail())
 
     @poller.on_revoked
     def prevent_retries(leadership, reason):

@@ -21,7 +21,7 @@ import coord
 here = coord.from_env(data_dir="real", options=coord.Options(wal_segment_bytes=65536))
 here.config["imported"] = True
 leads = threading.Event()
-here.on_leader(lambda leadership: leads.set())
+here.on_leader(lambda leadership: (yield leads.set()))
 """
 PYTEST = ("-m", "pytest", "--assert=plain", "-s", "-p", "no:cacheprovider")
 LOGGED = "This test run uses a temporary group"

@@ -152,7 +152,7 @@ def test_a_leadership_is_not_a_lock_but_can_be_released(group: Group) -> None:
     election = group["a"].election("job")
     election.volunteer()
     seen: list[Leadership] = []
-    election.on_elected(seen.append)
+    election.on_elected(lambda leadership: (yield seen.append(leadership)))
     group.wait_until(lambda: seen)
     with pytest.raises(TypeError):
         seen[0].downgrade()
@@ -328,7 +328,7 @@ def test_a_paused_leader_detects_the_loss_from_its_clock(group: Group) -> None:
 def test_a_leadership_whose_lease_ran_out_does_not_come_back_with_the_session(group: Group) -> None:
     election = group["a"].election("job")
     seen: list[tuple[str, int]] = []
-    election.on_elected(lambda leadership: seen.append(("elected", leadership.token)))
+    election.on_elected(lambda leadership: (yield seen.append(("elected", leadership.token))))
     election.on_revoked(lambda leadership, reason: seen.append((reason, leadership._request.token)))
     election.volunteer()
     group.wait_until(lambda: election.is_leader)

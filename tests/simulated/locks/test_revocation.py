@@ -121,7 +121,7 @@ def test_revoking_a_run_that_is_past_its_time_limit_keeps_the_session_valid(grou
 
 def test_the_next_term_waits_for_a_check_of_the_revoked_leader(group):
     election, terms = group.followers()[0].election("e"), []
-    election.on_elected(terms.append)
+    election.on_elected(lambda leadership: (yield terms.append(leadership)))
     election.volunteer()
     group.wait_until(lambda: terms)[0].check(min_remaining=5)
     revoke_first(group, "election:e")

@@ -112,7 +112,7 @@ def test_23731_a_leader_is_not_notified_that_it_lost_the_leadership(group: Group
     victim = followers(group)[0]
     election = victim.election("e")
     received: list[str] = []
-    election.on_elected(lambda leadership: received.append("elected"))
+    election.on_elected(lambda leadership: (yield received.append("elected")))
     election.on_revoked(lambda leadership, reason: received.append(f"revoked: {reason}"))
     election.volunteer()
     group.wait_until(lambda: received, 10)
@@ -167,14 +167,14 @@ def test_release_on_cancel_frees_the_lease_while_the_work_runs(issue: int) -> No
         victim, other = followers(group)
         election, successor = victim.election("e"), other.election("e")
         order: list[str] = []
-        election.on_elected(lambda leadership: order.append("elected"))
+        election.on_elected(lambda leadership: (yield order.append("elected")))
 
         def stop_work(leadership: coord.Leadership, reason: str) -> None:
             group.run(5.0)
             order.append("work has stopped")
 
         election.on_revoked(stop_work)
-        successor.on_elected(lambda leadership: order.append("successor"))
+        successor.on_elected(lambda leadership: (yield order.append("successor")))
         election.volunteer()
         group.wait_until(lambda: order, 10)
         successor.volunteer()

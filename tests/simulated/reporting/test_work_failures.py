@@ -75,7 +75,7 @@ def test_a_crash_loop_is_a_problem_until_it_runs_again(group, kind, seconds):
 def test_a_candidate_whose_session_has_ended_is_not_retrying(group):
     group.leader()
     for name in "a", "c":
-        group[name].on_leader(lambda: 1 / 0)
+        group[name].on_leader(lambda leadership: 1 / 0)
     group.run(2)
     group["c"].stop()
     group.run(3)
@@ -88,7 +88,7 @@ def test_the_log_has_the_end_of_every_term_of_a_crash_loop(group, caplog, monkey
     caplog.set_level("INFO", "coord")
     name = uuid.uuid4().hex  # the rate limit also counts the messages of earlier tests
     election = group["a"].election(name)
-    election.on_elected(lambda: 1 / 0)
+    election.on_elected(lambda leadership: 1 / 0)
     election.volunteer()
     group.run(100)
     group["a"].stop()
@@ -98,7 +98,7 @@ def test_the_log_has_the_end_of_every_term_of_a_crash_loop(group, caplog, monkey
 def test_a_healthy_successor_clears_the_problem(group):
     group.leader()
     for name in "a", "c":
-        group[name].on_leader(lambda: 1 / 0)
+        group[name].on_leader(lambda leadership: 1 / 0)
     group.run(5)
     [row] = rows(group["b"])
     assert row["failures"] == 2 and {one["owner"] for one in row["retrying"]} == {"a", "c"}
@@ -127,7 +127,7 @@ def test_the_cleanup_of_the_failed_term_is_not_a_recovery(group):
             seen.extend(states(node))
 
     election = node.election("beat")
-    election.on_elected(lambda: 1 / 0)
+    election.on_elected(lambda leadership: 1 / 0)
     election.on_revoked(clean_up)
     election.volunteer()
     group.run(105)
@@ -136,7 +136,7 @@ def test_the_cleanup_of_the_failed_term_is_not_a_recovery(group):
 
 def test_a_failed_cleanup_keeps_the_cause_and_a_removed_election_clears(group):
     election = group["a"].election("beat")
-    election.on_elected(lambda: 1 / 0)
+    election.on_elected(lambda leadership: 1 / 0)
     election.on_revoked(lambda: [][0])
     election.volunteer()
     group.run(5)
@@ -174,7 +174,7 @@ def test_a_refused_record_is_logged_once_and_the_hook_is_retried(group, monkeypa
 
     monkeypatch.setattr(work_failures, "_write", refuse)
     election = group["a"].election("beat")
-    election.on_elected(lambda: 1 / 0)
+    election.on_elected(lambda leadership: 1 / 0)
     election.volunteer()
     group.run(30)
     logs.flush(60)
@@ -185,7 +185,7 @@ def test_the_count_starts_again_after_a_recovery(group):
     group.leader()
     for _ in range(2):
         election = group["a"].election("job")
-        election.on_elected(lambda: 1 / 0)
+        election.on_elected(lambda leadership: 1 / 0)
         election.volunteer()
         group.run(15)
         election.close()
@@ -227,9 +227,8 @@ def test_work_that_outlives_its_leadership_is_one_failure_and_a_problem_until_it
 @pytest.mark.parametrize(("on_revoked", "warnings"), [(False, 1), (True, 0)])
 def test_a_loop_that_returns_early_is_logged_once(group, caplog, monkeypatch, on_revoked, warnings):
     monkeypatch.setattr(logs, "REPEAT_SECONDS", 0)
-    group["a"].on_leader(lambda: None)
-    election = group["a"].election("mailer", on_stuck="abort", stop_timeout=5)
-    election.on_elected(lambda: None)
+    election = group["a"].election("mailer")
+    election.on_elected(id)
     if on_revoked:
         election.on_revoked(lambda: None)
     for _ in range(2):
@@ -238,7 +237,11 @@ def test_a_loop_that_returns_early_is_logged_once(group, caplog, monkeypatch, on
         assert election.is_leader
         election.resign()
     logs.flush(MAX_WAIT)
-    assert caplog.text.count("returned before") == caplog.text.count("'mailer' returned before") == warnings
+    assert (
+        caplog.text.count("returned while")
+        == caplog.text.count("returned while it leads election 'mailer'")
+        == warnings
+    )
 
 
 def in_block(election, work):

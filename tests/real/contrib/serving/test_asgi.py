@@ -52,7 +52,7 @@ def scripted(script):
 )
 def test_the_server_gets_one_response_to_each_event(here, caplog, script, responses):
     elected = []
-    here.on_leader(elected.append)
+    here.on_leader(lambda leadership: (yield elected.append(leadership)))
     app = asgi.Middleware(scripted(script), here)
     assert run_lifespan(app, meanwhile=lambda: until(lambda: elected)) == responses.split()
     assert bool(elected) == (responses != "startup.failed")

@@ -46,6 +46,7 @@ def test_async_with_serves_and_stops_a_handle_that_a_call_has_connected(director
         @here.on_leader
         async def lead(leadership):
             elected.set()
+            yield
 
         await here.config.put("migrated", True)
         async with here:

@@ -63,6 +63,7 @@ def export(hold):
 @here.on_leader
 def lead():
     threading.Thread(target=export, daemon=False).start()
+    yield
 """
 CELERY = """
 from celery import Celery

@@ -164,7 +164,7 @@ def test_flask_serves_from_the_first_real_request_on_an_unknown_server(here, out
 
     app, names = flask.Flask("shop"), []
     Coord(here, app)
-    here.on_leader(lambda leadership: names.append(flask.current_app.name))
+    here.on_leader(lambda leadership: (yield names.append(flask.current_app.name)))
     app.test_client().get("/")
     here.config.get("key")
     until(lambda: "No process serves" in caplog.text)
@@ -230,7 +230,7 @@ from coord.contrib.flask import Coord
 
 here, app = coord.from_env(data_dir=os.environ["DATA"]), flask.Flask(__name__)
 Coord(here, app)
-here.on_leader(lambda leadership: print("elected in", os.environ.get("WERKZEUG_RUN_MAIN"), flush=True))
+here.on_leader(lambda leadership: (yield print("elected in", os.environ.get("WERKZEUG_RUN_MAIN"), flush=True)))
 app.run(port=int(sys.argv[1]), debug=sys.argv[2] == "true")
 """
 
@@ -313,7 +313,7 @@ start_new_thread = _thread.start_new_thread
 _thread.start_new_thread = lambda *arguments: timers.append(start_new_thread(*arguments))
 here = coord.from_env(data_dir=os.environ["DATA"])
 here.schedule("report", "0 2 * * *")(print)
-here.on_leader(lambda leadership: print("elected", flush=True))
+here.on_leader(lambda leadership: (yield print("elected", flush=True)))
 if os.environ["START"] == "plugin":
     coord.contrib.wsgi.serve(here)
 os.register_at_fork(before=lambda: print("timers:", len(timers), flush=True))

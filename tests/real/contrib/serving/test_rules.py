@@ -29,7 +29,7 @@ PROGRAMS = Path(__file__).with_name("programs")
 def test_the_variable_overrides_the_argument(directory, monkeypatch, argument, variable, serves):
     monkeypatch.setenv("COORD_SERVE", variable)
     with coord.open(data_dir=directory, registry=None, serve=argument) as here:
-        here.on_leader(lambda leadership: None)
+        here.on_leader(lambda leadership: (yield))
         # This candidate queues behind the hook's candidate, which campaigns only if the process serves.
         other = here.election("leader")
         try:
@@ -128,7 +128,7 @@ def task():
     logging.basicConfig(stream=sys.stdout)
     elected = threading.Event()
     with coord.open(data_dir="data") as here:
-        here.on_leader(lambda leadership: elected.set())
+        here.on_leader(lambda leadership: (yield elected.set()))
         print(elected.wait(60), flush=True)
 
 with multiprocessing.get_context("fork").Pool(1) as pool:

@@ -18,7 +18,7 @@ serving.UNSERVED_SECONDS = serving._CHECK_SECONDS = 0.1
 here = coord.from_env(data_dir="data", registry=None)
 
 def migrate():
-    here.on_leader(lambda: None)
+    here.on_leader(lambda: (yield))
     time.sleep(1)  # before the coordinator has started
     with here.lock("migrate"):
         time.sleep(3)

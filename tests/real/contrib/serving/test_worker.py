@@ -91,7 +91,7 @@ def test_a_leftover_thread_does_not_keep_the_process(directory, name, grace, cod
 coord.cli.jobs.worker._THREAD_WARNING_SECONDS = 0.1
 coord.cli.jobs.worker._EXIT_SECONDS = 3600
 threading.Thread(target=threading.Event().wait).start()
-here.on_leader(lambda leadership: os.kill(os.getpid(), signal.SIGTERM))
+here.on_leader(lambda leadership: (yield os.kill(os.getpid(), signal.SIGTERM)))
 fail = lambda: 1 / 0
 import atexit
 atexit.register(say, "flushed")
@@ -111,7 +111,7 @@ def tick():
     threading.Timer(0.3, tick).start()
 
 tick()
-here.on_leader(lambda leadership: os.kill(os.getpid(), signal.SIGTERM))
+here.on_leader(lambda leadership: (yield os.kill(os.getpid(), signal.SIGTERM)))
 """
     with worker(directory, source, "shop:here", "--grace", "1") as server:
         assert server.process.wait(MAX_WAIT) == 0
@@ -129,7 +129,7 @@ def send():
     say("sent")
 
 threading.Thread(target=send, name="mailer").start()
-here.on_leader(lambda leadership: os.kill(os.getpid(), signal.SIGTERM))
+here.on_leader(lambda leadership: (yield os.kill(os.getpid(), signal.SIGTERM)))
 """
     with worker(directory, source, "shop:here", "--grace", "1h") as server:
         await_log(server, "These threads delay the exit: mailer.")
@@ -227,7 +227,7 @@ def lead(leadership):
 def test_sighup_stays_ignored_or_keeps_its_handler(directory, handler):
     source = f"""
 signal.signal(signal.SIGHUP, {handler})
-here.on_leader(lambda leadership: say(signal.getsignal(signal.SIGHUP) == {handler}))
+here.on_leader(lambda leadership: (yield say(signal.getsignal(signal.SIGHUP) == {handler})))
 """
     with worker(directory, source, "shop:here") as server:
         await_log(server, "<True>")

@@ -360,7 +360,7 @@ import contextlib, os, sys, threading, coord
 here = coord.open(data_dir=sys.argv[1], registry=None, lazy=True, on_fork="attach")
 wrapped = threading.Semaphore(0)
 here.wrap_work(lambda work: contextlib.nullcontext(wrapped.release()))
-here.on_leader(lambda leadership: None)
+here.on_leader(lambda leadership: (yield))
 if pid := os.fork():
     sys.exit(os.waitpid(pid, 0)[1])
 for _ in range(2):

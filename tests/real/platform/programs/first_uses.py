@@ -123,6 +123,7 @@ async def use_asyncio():
         @here.on_leader
         async def lead(leadership):
             elected.set()
+            yield
 
         @here.schedule("schedule", "@yearly", immediately=True)
         async def job():

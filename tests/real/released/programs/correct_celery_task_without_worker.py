@@ -8,7 +8,7 @@ import coord.contrib.celery
 here = coord.from_env(data_dir="shared")
 app = celery.Celery("tasks", broker="memory://")
 coord.contrib.celery.serve(app, "__main__:here")
-here.on_leader(lambda leadership: print("elected"))
+here.on_leader(lambda leadership: (print("elected"), leadership.stopping.wait()))
 
 
 @app.task

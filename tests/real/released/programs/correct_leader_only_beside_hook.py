@@ -12,6 +12,7 @@ elected = threading.Event()
 @here.on_leader
 def lead(leadership):
     elected.set()
+    leadership.stopping.wait()
 
 
 @here.leader_only("migration")

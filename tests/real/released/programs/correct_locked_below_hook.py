@@ -13,6 +13,7 @@ finished = threading.Event()
 def migrate(leadership):
     print("locked:", here.lock("migration").locked())
     finished.set()
+    leadership.stopping.wait()
 
 
 with here:

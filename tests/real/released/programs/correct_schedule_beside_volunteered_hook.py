@@ -8,7 +8,7 @@ here = coord.from_env(data_dir="shared")
 mailer = here.election("mailer")
 elected = threading.Event()
 ran = threading.Event()
-mailer.on_elected(lambda leadership: elected.set())
+mailer.on_elected(lambda leadership: (elected.set(), leadership.stopping.wait()))
 
 
 @here.schedule("digest", "0 0 1 1 *", immediately=True)

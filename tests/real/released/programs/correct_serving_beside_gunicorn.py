@@ -8,6 +8,6 @@ import coord
 
 here = coord.from_env(data_dir="shared", serve=True)
 elected = threading.Event()
-here.on_leader(lambda leadership: elected.set())
+here.on_leader(lambda leadership: (elected.set(), leadership.stopping.wait()))
 print("elected:", elected.wait(60))
 print("exiting")

@@ -10,7 +10,7 @@ def run_job(number):
     here = coord.from_env(data_dir="shared")
     is_elected = threading.Event()
     election = here.election(f"job {number}")
-    election.on_elected(lambda leadership: is_elected.set())
+    election.on_elected(lambda leadership: (is_elected.set(), leadership.stopping.wait()))
     election.volunteer()
     here.start()
     is_elected.wait()

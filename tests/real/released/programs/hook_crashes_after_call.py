@@ -14,7 +14,7 @@ def tick():
 
 
 @here.on_leader
-def lead():
+def lead(leadership):
     tick()
     called.set()
     raise ConnectionError

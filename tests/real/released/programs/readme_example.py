@@ -16,6 +16,7 @@ elected = threading.Event()
 def lead(leadership):
     print("this worker is the leader")
     elected.set()
+    leadership.stopping.wait()
 
 
 @here.locked("reports")

@@ -21,7 +21,7 @@ logger.addFilter(lambda record: "No process serves" in record.getMessage() and r
 
 
 def child():
-    here.on_leader(lambda leadership: (print("served", flush=True), reported.set()))
+    here.on_leader(lambda leadership: (yield (print("served", flush=True), reported.set())))
     here.config.get("key")
     print("waited", reported.wait(60), flush=True)
 

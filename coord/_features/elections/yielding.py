@@ -114,7 +114,8 @@ async def _run_async(steps: AsyncGenerator[object], leadership: Leadership, name
             await asyncio.Future()
         except asyncio.CancelledError:
             _check_ended(await anext(steps, _ENDED), name)
-            raise
+            if not leadership.stopping.is_set():
+                raise  # the event loop is ending, which is a failure
 
 
 def _check_ended(value: object, name: str) -> None:

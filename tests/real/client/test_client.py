@@ -533,7 +533,7 @@ def test_a_partitioned_leader_stops_before_another_leads(three: ClientGroup) -> 
 
     def stand(client: PartitionableClient) -> None:
         election = client.election("job", lock_delay=0.0)
-        election.on_elected(lambda leadership: (yield history.append(f"{client.name} begins")))
+        election.on_elected(lambda leadership: history.append(f"{client.name} begins"))
         election.on_revoked(lambda leadership, reason: history.append(f"{client.name} ends"))
         election.volunteer()
 

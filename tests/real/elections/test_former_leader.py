@@ -217,7 +217,7 @@ def test_a_barrier_keeps_waiting(here):
 
 def test_on_revoked_keeps_waiting(here):
     election = here.election("work")
-    election.on_elected(lambda leadership: (yield here.config.get("clean") or lose(leadership)))
+    election.on_elected(lambda leadership: here.config.get("clean") or lose(leadership))
     election.on_revoked(lambda leadership, reason: here.config.get("clean") or clean_up(here))
     election.volunteer()
     until(lambda: here.config.get("clean"))

@@ -21,7 +21,7 @@ HOOKS = """
 from project import calls, declare
 
 def create(label):
-    {prefix}def work():
+    {prefix}def work(leadership):
         calls.append(label)
     return declare(work)
 """
@@ -143,7 +143,7 @@ def test_a_loop_cannot_declare_one_schedule_for_two_tenants(project, here, monke
         return (DECLARED.get(caller) | SETS.get(caller))["invoices"]
 
     project.declare = declare
-    tenants = project.load("orders", HOOKS.replace("work()", "work(item=None)"))
+    tenants = project.load("orders", HOOKS.replace("work(leadership)", "work(item=None)"))
     first = tenants.create("acme")
     declare(first)  # the very same function loses no work
     before = declared()

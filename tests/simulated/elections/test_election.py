@@ -599,8 +599,9 @@ def test_the_function_of_on_leader_runs_in_one_process(group: Group) -> None:
     for name in ("a", "b"):
 
         @group[name].on_leader
-        def record(leadership: Leadership, name: str = name) -> None:
+        def record(leadership: Leadership, name: str = name):
             ran.append(name)
+            yield
 
         assert callable(record)
     group.run(1.0)

@@ -9,6 +9,7 @@ from coord._features.elections.transfers.listing import list_elections
 from coord._features.elections.transfers.operation import transfer
 from coord._features.jobs.store import CoordinatorStore
 from coord._logs import logs
+from coord._records.names import election_lock
 from coord._reporting.facts import facts_in
 from coord._reporting.failure_rows import read_failures, with_failures
 from coord._reporting.problems import find_problems
@@ -122,8 +123,7 @@ def test_a_new_handle_acts_for_its_process(group):
         handle().volunteer()
     group.run(5)
     assert steps == ["start a", "stop a", "resigned"] * 2 + ["start a"]
-    (election,) = list_elections(caller_of(group["a"]), "leader", timeout=10).listed
-    assert not election["queue"]
+    assert not caller_of(group["a"]).view.lock(election_lock("leader")).queue
 
 
 def test_a_new_handle_undoes_the_resignation_of_the_leader_function(group):

@@ -149,7 +149,7 @@ def test_not_leader_is_not_fired_on_close(group: Group) -> None:
     victim = followers(group)[0]
     election = victim.election("e")
     received: list[str] = []
-    election.on_elected(lambda leadership: (yield received.append("elected")))
+    election.on_elected(lambda leadership: received.append("elected"))
     election.on_revoked(lambda leadership, reason: received.append("revoked"))
     election.volunteer()
     group.wait_until(lambda: received, 10)

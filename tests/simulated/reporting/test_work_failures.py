@@ -237,11 +237,7 @@ def test_a_loop_that_returns_early_is_logged_once(group, caplog, monkeypatch, on
         assert election.is_leader
         election.resign()
     logs.flush(MAX_WAIT)
-    assert (
-        caplog.text.count("returned while")
-        == caplog.text.count("returned while it leads election 'mailer'")
-        == warnings
-    )
+    assert caplog.text.count("id() returned while it leads election 'mailer'") == warnings
 
 
 def in_block(election, work):

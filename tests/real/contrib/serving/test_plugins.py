@@ -275,7 +275,7 @@ if os.environ["WATCHES"] == "True":
 def declare(**details):  # with this short delay, an earlier declaration could be reported before the worker's setup
     serving.UNSERVED_SECONDS = 0.3
     unserved._TIMEOUT_SECONDS = 0.1
-    here.on_leader(print)
+    here.on_leader(lambda leadership: (yield print(leadership)))
 """
 
 

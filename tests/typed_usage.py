@@ -203,7 +203,7 @@ def decorated(billing: Billing, leadership: coord.Leadership, shard: coord.Shard
     assert_type(report(due=NOW), int | None)
     tidy.run(due=NOW)
     tidy.pause(MINUTE)
-    assert_type(elected(), int)
+    assert_type(elected(), Generator[int])
     assert_type(elected_with(leadership), int)
     assert_type(consume(shard), int)
     assert_type(billing.charge(7), str)

@@ -877,11 +877,12 @@ class Coordinator:
     def on_leader(self, fn: LeaderHook) -> LeaderHook:
         """Campaign in the election named "leader", and call `fn(leadership)` each time this process is elected.
 
-        Use this method as a decorator. The function may omit the parameter. Only a process that serves campaigns.
+        Use this method as a decorator. The function runs until `leadership.stopping` is set, or starts its work and
+        yields once (see `Election.on_elected`). Only a process that serves campaigns.
         All processes of a group share this election, so give the loop of another service its own `election`.
 
-        Raises TypeError for a coroutine or generator function. Raises ConfigurationError for a second function, with
-        the exceptions of `Election.on_elected`.
+        Raises TypeError for an async function, and for a function without a parameter, a `yield` or an `on_revoked`
+        hook. Raises ConfigurationError for a second function, with the exceptions of `Election.on_elected`.
         """
         return elections.on_leader(self._caller, fn)
 

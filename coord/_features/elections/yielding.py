@@ -5,6 +5,7 @@ The result of each call decides, and not the declaration, because a decorator or
 
 from __future__ import annotations
 
+import sys
 from collections.abc import AsyncGenerator, Callable, Generator
 from contextlib import aclosing, asynccontextmanager, closing, contextmanager
 from contextvars import copy_context
@@ -101,8 +102,7 @@ def _run(steps: Generator[object], leadership: Leadership, name: str, suspend: S
 
 async def _run_async(steps: AsyncGenerator[object], leadership: Leadership, name: str) -> None:
     """Run `steps`. The cancellation at the end of the term resumes the generator, and is not raised in it."""
-    import asyncio  # importing it earlier would slow the start of every synchronous program
-
+    asyncio: Any = sys.modules["asyncio"]  # importing it would slow the start of every synchronous program
     async with aclosing(steps):
         if await anext(steps, _ENDED) is _ENDED:
             return

@@ -102,7 +102,7 @@ def test_coroutine_function_runs_on_the_event_loop(use, hidden):
     run(main())
 
 
-@pytest.mark.parametrize("use", USES)
+@pytest.mark.parametrize("use", [use for use in USES if use not in ("on_elected", "on_leader")])
 def test_generator_function_is_rejected(use):
     async def generator(*arguments):
         yield

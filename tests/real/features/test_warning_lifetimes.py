@@ -10,12 +10,9 @@ import pytest
 
 import coord
 from coord._client.stop_state import StopPhase
-from coord._features.calls.caller import caller_of
 from coord._features.calls.local_view import LocalView
-from coord._features.elections.candidate import Candidate
 from coord._features.jobs.presence import Announcer
 from coord._features.transactions import recovery
-from coord._features.usage import election_mistakes
 from coord._logs import logs
 from coord._member.optional import optional
 from coord._process import uwsgi
@@ -87,15 +84,11 @@ def test_a_warning_of_the_process_is_logged_once_for_each_cause_and_a_child_does
     assert sorted(done.stderr.split()) == sorted([*by_cause, *by_cause, "coord.logging"]), done.stderr
 
 
-@pytest.mark.parametrize(
-    ("cause", "text"),
-    [
-        (lambda here: here.locked("once:a")(lambda: None), "is reserved"),
-        (lambda here: election_mistakes.warn_about_other_handle(caller_of(here), "a", "use"), "never campaigned"),
-    ],
-    ids=["reserved name", "election"],
-)
-def test_a_warning_of_a_coordinator_is_not_repeated_after_a_restart(here, logged, cause, text):
+def test_a_warning_of_a_coordinator_is_not_repeated_after_a_restart(here, logged):
+    def cause(here):
+        here.locked("once:a")(lambda: None)
+
+    text = "is reserved"
     cause(here)
     assert logged(text) == ["coord.locks"]
     here.stop()
@@ -105,13 +98,6 @@ def test_a_warning_of_a_coordinator_is_not_repeated_after_a_restart(here, logged
     with coord.Node(registry=None, options=STEADY) as other:
         cause(other)
     assert logged(text) == ["coord.locks"]
-
-
-def test_a_coordinator_logs_a_limited_number_of_mistakes_with_elections(here, logged):
-    for number in range(200):
-        for use in ("is_leader", "resign", "resign"):
-            election_mistakes.warn_about_other_handle(caller_of(here), str(number), use)
-    assert len(logged("never campaigned")) == 256
 
 
 def test_a_skipped_call_is_logged_again_after_a_restart(here, logged, caplog):
@@ -125,16 +111,16 @@ def test_a_skipped_call_is_logged_again_after_a_restart(here, logged, caplog):
     assert logged("did not run") == ["coord.jobs"]
 
 
-def test_a_loop_that_returns_early_is_logged_again_after_a_fork_but_not_after_a_restart(here, logged, monkeypatch):
-    monkeypatch.setattr(Candidate, "_is_served", True)
-    candidate = here.election("mailer", on_stuck="abort", stop_timeout=5)._candidate
-    candidate._has_volunteered = True
-    candidate._warn_if_loop_ended(mock.Mock())
-    assert logged("returned before") == ["coord.locks"]
+def test_a_hook_that_returns_early_is_logged_again_after_a_fork_but_not_after_a_restart(here, logged):
+    election = here.election("mailer")
+    election.on_elected(id)
+    candidate = election._candidate
+    candidate._on_returned(mock.Mock())
+    assert logged("returned while") == ["coord.locks"]
     for forked in (False, True):
         candidate._carry_over(forked)
-        candidate._warn_if_loop_ended(mock.Mock())
-        assert len(logged("returned before")) == forked
+        candidate._on_returned(mock.Mock())
+        assert len(logged("returned while")) == forked
 
 
 def denied_announcement():

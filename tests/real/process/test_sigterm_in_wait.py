@@ -104,6 +104,7 @@ def lead(leadership):
         child.join()
         print(child.exitcode)
     threading.Thread(target=here.stop).start()
+    yield
 
 print(here.wait(), signal.getsignal(signal.SIGTERM) == signal.SIG_DFL)
 """

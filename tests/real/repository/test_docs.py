@@ -95,6 +95,7 @@ def test_the_code_of_a_page_prints_the_expected_output(page: str, workdir: Path)
         code = [block for block in code if "flags/" not in block]
     if page == "elections":  # test_guide_effects.py runs the async loop, which needs another coordinator
         code = [block for block in code if "async def" not in block]
+        code = [block for block in code if "BackgroundScheduler" not in block]  # elections/test_yielding.py runs it
     if page == "config-details":  # its examples continue the guide's first example
         code.insert(0, blocks(read("config-map"))[0].partition("print(")[0])
     # test_outages.py runs the programs that wait forever as printed.

@@ -358,6 +358,7 @@ say("threads:", len(sys._current_frames()))
 def lead(leadership):
     say("blocked:", *(each.name for each in signal.pthread_sigmask(0, ())))
     say("worker", uwsgi.worker_id(), "reads", here.config["migrated"])
+    yield
 
 coord.contrib.wsgi.serve(here)
 say("threads:", len(sys._current_frames()))

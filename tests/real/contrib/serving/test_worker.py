@@ -165,6 +165,7 @@ def lead(leadership):
     child.terminate()
     child.join()
     say(child.exitcode)
+    yield
 """
     with worker(directory, source, "shop:here") as server:
         await_log(server, "<-15>")

@@ -353,6 +353,9 @@ class Coordinator:
 
         By default, a handle is not re-entrant, and two handles exclude each other, even within one process.
 
+        name: a name that exceeds 255 bytes in UTF-8 or is invalid Unicode is replaced by its start and a digest.
+            `locks`, `locked` and `coord lock` shorten it in the same way. `Lock.name`, `Hold.name`, sequencers, the
+            dashboard and `coord lock ls` show the shortened name, which refers to the same lock.
         shared: take a shared lock, which admits other shared holders but no exclusive holder. The request queues behind
             any exclusive request that is already waiting.
         permits: the number of concurrent holders, as in a semaphore. Each holder gets a numbered slot with its own
@@ -383,7 +386,8 @@ class Coordinator:
             the running asyncio task, or else the thread or greenlet. It immediately gets the same hold, or LockLost if
             that hold is not valid. The options of the outermost acquisition apply, and its `ttl` is not renewed. Each
             acquisition needs its own release, and `Lock.release` raises NotHeld for any caller but the owner. Cannot be
-            combined with `shared`, `permits` or `Hold.downgrade`.
+            combined with `shared`, `permits` or `Hold.downgrade`. With the ASGI plugin, a thread is the owner only for
+            the request in which it acquired the lock.
 
         A TTL starts when the lock is granted. If the request had to wait, coord renews the hold once before returning
         it. The TTL expires on the holder first, because the holder measures it from just before it sends a renewal, and
@@ -419,9 +423,22 @@ class Coordinator:
         return locks.for_application(lock)
 
     def locks(
-        self, *names: str, timeout: float | timedelta | None = -1, metric_label: str | None = None
+        self,
+        *names: str,
+        shared: bool = False,
+        permits: int = 1,
+        priority: int = 0,
+        lock_delay: float | timedelta | None = None,
+        fenced: bool = False,
+        reclaim: bool = False,
+        timeout: float | timedelta | None = -1,
+        ttl: float | timedelta | None = None,
+        cached: bool = False,
+        metric_label: str | None = None,
+        until_commit: bool = True,
+        reentrant: bool = False,
     ) -> AbstractContextManager[dict[str, Hold]]:
-        """Return a context manager whose `with` block holds all of the exclusive locks `names`.
+        """Return a context manager whose `with` block holds all of the locks `names`.
 
         The statement acquires the distinct names one by one, in the order of `sorted()`, and yields a dict from each
         name to its `Hold`. If it fails, it releases the locks that it has acquired. Without names, the block runs
@@ -429,15 +446,33 @@ class Coordinator:
 
         timeout: how many seconds the statement waits for all locks together before it raises LockTimeout. -1 waits
             forever, 0 tries each lock once, and None uses `default_timeout`.
-        metric_label: as for `lock`. It applies to every lock.
+
+        The other arguments are the same as for `lock`, and apply to every lock. Each `ttl` starts when its own lock is
+        granted. Outside a `with` statement, as in an `ExitStack`, one result can have only one open block.
 
         Each lock behaves as in a `with` block of `lock`, including in a Django transaction. If any hold is lost, the
         statement releases the others at the end of the block, and raises LockLost. If a hold is lost before the block
         starts, the statement acquires all locks again.
 
-        Raises TypeError if a name is not a str, such as a list, and ConfigurationError for an invalid name or label.
+        Raises TypeError if a name is not a str, such as a list, and ConfigurationError for an invalid name or option.
         """
-        return Locks(Request(self._caller, names, timeout, metric_label))
+        request = Request(
+            self._caller,
+            names,
+            shared=shared,
+            permits=permits,
+            priority=priority,
+            lock_delay=lock_delay,
+            fenced=fenced,
+            reclaim=reclaim,
+            timeout=timeout,
+            ttl=ttl,
+            cached=cached,
+            metric_label=metric_label,
+            until_commit=until_commit,
+            reentrant=reentrant,
+        )
+        return Locks(request)
 
     @overload
     def locked(
@@ -501,11 +536,11 @@ class Coordinator:
         """Decorate a function so that each call holds the lock. A parameter named `hold` receives the `Hold`.
 
         name: a literal name, or a function of the call's arguments: `lambda customer: f"customer/{customer}"`.
-            With a function, also set `metric_label`. A computed name that exceeds 255 bytes in UTF-8 or is invalid
-            Unicode is replaced by its start and a digest.
+            With a function, also set `metric_label`. A long name is shortened as by `lock`.
         on_busy: what to do if the lock is taken. "wait" waits up to `timeout` seconds (-1 waits forever) and then
             raises LockTimeout. "skip" returns None without calling the function. "raise" raises LockTimeout. "skip"
-            and "raise" wait only if `timeout` is set.
+            and "raise" wait only if `timeout` is set. If the caller's own block holds the lock, "wait" and "raise"
+            raise AlreadyHeld.
 
         The `hold` parameter can be in any position, and callers do not pass it. It is hidden from the signature that
         Celery, APScheduler and `inspect` see. You can decorate methods, class methods, static methods, partials and

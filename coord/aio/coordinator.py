@@ -345,13 +345,42 @@ class Coordinator:
         return Lock(self, lock)
 
     def locks(
-        self, *names: str, timeout: float | timedelta | None = -1, metric_label: str | None = None
+        self,
+        *names: str,
+        shared: bool = False,
+        permits: int = 1,
+        priority: int = 0,
+        lock_delay: float | timedelta | None = None,
+        fenced: bool = False,
+        reclaim: bool = False,
+        timeout: float | timedelta | None = -1,
+        ttl: float | timedelta | None = None,
+        cached: bool = False,
+        metric_label: str | None = None,
+        until_commit: bool = True,
+        reentrant: bool = False,
     ) -> AbstractAsyncContextManager[dict[str, Hold]]:
-        """Return a context manager whose `async with` block holds all of the exclusive locks `names`.
+        """Return a context manager whose `async with` block holds all of the locks `names`.
 
         When the `stopping` event of any hold is set, the block is cancelled once, and raises LockLost.
         """
-        return Locks(self._bridge, Request(self._bridge.caller, names, timeout, metric_label))
+        request = Request(
+            self._bridge.caller,
+            names,
+            shared=shared,
+            permits=permits,
+            priority=priority,
+            lock_delay=lock_delay,
+            fenced=fenced,
+            reclaim=reclaim,
+            timeout=timeout,
+            ttl=ttl,
+            cached=cached,
+            metric_label=metric_label,
+            until_commit=until_commit,
+            reentrant=reentrant,
+        )
+        return Locks(self._bridge, request)
 
     @overload
     def locked(

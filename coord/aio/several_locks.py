@@ -9,7 +9,6 @@ from coord._features.locks.hold import Hold
 from coord._features.locks.hold_state import state_of
 from coord._features.locks.left_calls import release_late
 from coord._features.locks.several import ROLLBACK_SECONDS, DirectBlock, Progress, Releases, Request
-from coord._platform.event_loops import Interruption
 from coord._platform.scopes import calling_frame
 from coord._platform.statements import attach, with_backstop
 from coord.aio import blocks
@@ -84,10 +83,16 @@ class _Block:
             with suppress(CoordError):
                 await self._bridge.run(progress.rollback_steps(), ROLLBACK_SECONDS)
             raise
-        interruptions: list[Interruption] = []
+        # The outer blocks of a re-entrant lock cancel the task themselves.
+        interruptions = [
+            outer.interruption
+            for name, hold in progress.holds.items()
+            for outer in blocks.of_lock(self._bridge.caller, name).enclosing()
+            if outer.hold is hold and outer.interruption.is_current()
+        ]
         for part, hold in zip(self._parts, progress.holds.values(), strict=True):
             part.open(hold, interruptions)
-        return dict(progress.holds)
+        return progress.result()
 
     async def leave(self, error: BaseException | None) -> None:
         # A lease can run out during a release, so the first release waits until all locks have been checked.
@@ -99,7 +104,8 @@ class _Block:
         releases = Releases(self._bridge.caller, error)
         for part, was_covered in ending:
             try:
-                if part.interruption.interrupted or not releases.can_skip_wait(was_covered):
+                is_inner = part.entry is not None and len(part.entry.retained.entries) > 1  # it releases nothing
+                if is_inner or part.interruption.interrupted or not releases.can_skip_wait(was_covered):
                     await leave(self._bridge, part, error)
                 else:
                     part.left.close()

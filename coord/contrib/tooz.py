@@ -36,6 +36,7 @@ from coord._features.config.config_map import ABSENT, ConfigMap
 from coord._features.locks.hold import Hold
 from coord._features.locks.hold_state import state_of
 from coord._features.locks.lock import Lock
+from coord._features.locks.names import fitted_name
 from coord.errors import (
     AuthenticationError,
     ClosedError,
@@ -283,6 +284,7 @@ class CoordLock(locking.Lock):  # type: ignore[misc]
         super().__init__(name)
         self._driver = driver
         self._quoted = _quoted(name)
+        self._broken_key = f"tooz-broken/{fitted_name(self._quoted)}"
         #: The current holds, each with the lock's break count at the time it was acquired.
         self._holds: list[tuple[Hold, int]] = []
 
@@ -325,12 +327,12 @@ class CoordLock(locking.Lock):  # type: ignore[misc]
         with translated():
             if not self._driver.client.lock(f"tooz/{self._broken()}/{self._quoted}").locked():
                 return False
-            self._driver.client.config.update(f"tooz-broken/{self._quoted}", lambda times: times + 1, default=0)
+            self._driver.client.config.update(self._broken_key, lambda times: times + 1, default=0)
             return True
 
     def _broken(self) -> int:
         """Return the number of times the lock was broken."""
-        return int(self._driver.client.config.get(f"tooz-broken/{self._quoted}", 0, linearizable=True))
+        return int(self._driver.client.config.get(self._broken_key, 0, linearizable=True))
 
 
 @contextmanager

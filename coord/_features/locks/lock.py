@@ -6,7 +6,6 @@ Callers wait here with a single absolute deadline. `coord._client.lock_requests`
 
 from __future__ import annotations
 
-import hashlib
 import os
 import re
 import threading
@@ -38,12 +37,14 @@ from coord._features.locks.hold import Hold as Hold
 from coord._features.locks.hold import await_lease, check_granted, claim_entry, give_up, leave, why_not_held
 from coord._features.locks.hold_state import Phase, request_of, state_of
 from coord._features.locks.lost_waits import guarded
+from coord._features.locks.names import lock_name
 from coord._features.running.recording import record_loss, record_request, record_skip
 from coord._features.signatures import Decorator
 from coord._features.usage import guesses, misuse
 from coord._features.usage.arguments import FOREVER, check_name, check_number, check_ttl, timeout_seconds
 from coord._features.usage.reserved_names import warn_if_reserved
 from coord._platform.clock import clock
+from coord._platform.event_loops import running_event_loop
 from coord._platform.scopes import Scope, calling_frame
 from coord._platform.statements import attach, with_backstop
 from coord._platform.threads import copy_error
@@ -136,17 +137,20 @@ class Lock:
     arrival.
 
     You can therefore share one module-level handle between requests, and hold a lock in a generator that runs on a
-    thread pool, such as a FastAPI dependency. For custom thread pools and direct calls of `__exit__`, see the rules
-    for matching `with` blocks in docs/internals/design.md.
+    thread pool. Its waiters can fill that pool, so use `async def` for a FastAPI dependency. For custom thread pools
+    and direct calls of `__exit__`, see the rules for matching `with` blocks in docs/internals/design.md.
 
     If a `with` block ends during an outage of the group, coord waits 10 s for the group to confirm the release, and
     then logs a warning. If the hold was still valid when the block ended, your program continues normally. Otherwise,
     the `with` statement raises LockLost.
 
-    A caller that would wait for its own `with` block gets AlreadyHeld. For a synchronous call on an event loop, the
-    blocks of other tasks on that loop count too. A shared lock can be acquired again inside its own block through
-    another handle. If that request has no timeout and is queued behind a writer, it raises AlreadyHeld, because the
-    writer is waiting for the outer block.
+    A `with` statement or a decorator that would wait for its own block raises AlreadyHeld immediately, whatever its
+    timeout. `acquire` with a timeout and `on_busy="skip"` treat that lock like any busy lock. A wait without a timeout
+    also raises AlreadyHeld for a block that the caller has left open in an `ExitStack` or a suspended generator. For a
+    synchronous call on an event loop, such a wait counts the blocks of other tasks on that loop too.
+
+    A shared lock can be acquired again inside its own block through another handle. If that request has no timeout and
+    is queued behind a writer, it raises AlreadyHeld, because the writer is waiting for the outer block.
 
     A signal handler, such as Celery's soft time limit, can raise on any line. The hold of a `with lock` statement or a
     decorator still ends with its block. With `acquire`, an `ExitStack` or a direct call of `__enter__`, the lock stays
@@ -184,7 +188,7 @@ class Lock:
         reentrant: bool = False,
     ) -> None:
         """Create a lock handle. See `Coordinator.lock` for the arguments."""
-        name = check_name(name, "lock", commands.LOCK_NAME_BYTES_MAX)
+        name = lock_name(name)
         if name.startswith(ELECTION):
             raise ConfigurationError(
                 f"The lock name {name!r} is invalid. The prefix {ELECTION!r} is reserved for elections."
@@ -501,13 +505,11 @@ class Lock:
         holding = [block for block in self._active_blocks() if block.hold]
         rivals = [block for block in holding if not (self.shared and _is_shared(block))]
         if self.permits > 1:
+            check_not_nested(self)
             # A producer may take permits through separate handles, and pass them to threads that release them.
             rivals = [block for block in rivals if block.handle is self]
         if rivals and sum(block.scope.needs_this_thread() for block in rivals) >= self.permits:
-            raise AlreadyHeld(
-                f"This thread is inside a `with` block that holds lock {self.name!r}, and would wait for itself. "
-                f"{NOT_REENTRANT}, and a shared lock cannot be upgraded. Exit the block first, or use a timeout."
-            )
+            raise waits_for_itself(self.name)
 
     def _is_nested(self) -> bool:
         """Return whether the lock is held by a block that cannot exit while this thread waits."""
@@ -567,8 +569,11 @@ class Acquisition:
         self._loop = None if caller.is_deferred else caller.running_loop()
         if self._loop is not None:
             self._loop.check()
-        if self._waits and self.waits_forever and blocks.may_have_any(lock._key):
-            lock._check_not_inside()
+        if self._waits and self.waits_forever:
+            if blocks.may_have_any(lock._key):
+                lock._check_not_inside()
+        elif in_block:
+            check_not_nested(lock)
 
     def reenter(self, owned: reentry.Retained) -> None:
         """Enter the caller's own hold again. Raises LockLost if it is not valid. Never blocks, and sends nothing."""
@@ -748,6 +753,37 @@ class Acquisition:
             self.hold = self.entry = None
 
 
+def check_not_nested(lock: Lock) -> None:
+    """Raise AlreadyHeld if a new block could start only after a block around the caller has ended.
+
+    This check applies with a timeout too, so it counts only the blocks that certainly enclose the caller. An exit stack
+    or a suspended generator may have been passed to another thread or task, which ends its block in time.
+    """
+    in_tasks = blocks.in_tasks.get(lock._key) if blocks.in_tasks else None
+    if not (in_tasks or blocks.may_have_any(lock._key)):
+        return
+    if lock._reentrant and reentry.of_owner(lock._caller, lock.name) is not None:
+        return
+    of_task = [block for block in in_tasks.enclosing() if not block.is_in_exit_stack] if in_tasks else []
+    count = sum(not (lock.shared and block.hold.shared) for block in of_task)
+    rivals = [block for block in lock._active_blocks() if block.hold and not (lock.shared and _is_shared(block))]
+    if count + len(rivals) >= lock.permits and count + sum(map(_encloses_caller, rivals)) >= lock.permits:
+        raise waits_for_itself(lock.name)
+
+
+def waits_for_itself(name: str) -> AlreadyHeld:
+    return AlreadyHeld(
+        f"The caller is inside a block that holds lock {name!r}, and would wait for itself. {NOT_REENTRANT}, and a "
+        "shared lock cannot be made exclusive. Leave the block first, or pass reentrant=True."
+    )
+
+
+def _encloses_caller(block: blocks.LockBlock) -> bool:
+    # A child task inherits the context of a `@contextmanager`'s block, which can end without that task.
+    scope = block.scope
+    return scope.is_current() if scope.is_wrapped and running_event_loop() is None else scope.is_on_stack()
+
+
 def _is_shared(block: blocks.LockBlock) -> bool:
     """Return whether the application uses the block's hold as a shared lock."""
     return bool(block.hold.shared or (block.entry is not None and block.entry.is_shared))
@@ -787,7 +823,9 @@ def locked(
         skipper = decorated.add_skipper("the lock of its `locked` decorator was busy") if on_busy == "skip" else None
 
         def call(*arguments: Any, **keywords: Any) -> Any:
-            lock = for_application(Lock(caller, fitted_name(decorated.prepare(arguments, keywords)), **options))
+            lock = for_application(Lock(caller, decorated.prepare(arguments, keywords), **options))
+            if on_busy != "skip":
+                check_not_nested(lock)
             try:
                 hold = lock.acquire(blocking=on_busy == "wait" or timeout != -1, timeout=timeout)
                 if skipper is not None:
@@ -806,22 +844,6 @@ def locked(
         return decorated.wrap(call)
 
     return decorate
-
-
-def fitted_name(name: str) -> str:
-    """Return a computed lock name, or its start and a digest if the name is too long or is invalid Unicode.
-
-    The start is kept because permissions match prefixes. The result must be the same in all releases, or their
-    processes would not exclude each other.
-    """
-    if not isinstance(name, str):
-        return name  # `Lock` reports the type
-    with suppress(UnicodeEncodeError):  # JSON and file names can contain lone surrogates
-        if len(name.encode()) <= commands.LOCK_NAME_BYTES_MAX:
-            return name
-    encoded = name.encode(errors="surrogatepass")
-    suffix = "~" + hashlib.sha256(encoded).hexdigest()[:32]
-    return encoded[: commands.LOCK_NAME_BYTES_MAX - len(suffix)].decode(errors="ignore") + suffix
 
 
 _SEQUENCER = re.compile(

@@ -24,7 +24,9 @@ from coord._features.calls.steps import Steps, run
 from coord._features.locks.hold import Hold, await_lease
 from coord._features.locks.hold_state import Phase, request_of, state_of
 from coord._features.locks.left_calls import LeftCalls, release_late
+from coord._features.usage.streams import current_response
 from coord._logs.logs import Log
+from coord._platform.event_loops import running_event_loop
 from coord._platform.owners import current_owner
 from coord.errors import CoordError, LockLost, OutcomeUnknown, QuotaExceeded
 
@@ -33,9 +35,9 @@ _log = Log("coord.locks")
 #: The TTL in seconds that stands for none, because the group cannot remove a TTL from a hold.
 _ENDLESS_TTL = 9e8
 
-#: The name of a lock, a process and a thread. A forked child is not its parent, and under gevent a greenlet can find
-#: the task of another greenlet running.
-_Place = tuple[str, int, int]
+#: The name of a lock, a process, a thread and the ASGI request that it serves. A forked child is not its parent, under
+#: gevent a greenlet can find the task of another greenlet running, and a pool's thread alternates between requests.
+_Place = tuple[str, int, int, int]
 
 
 class KeeperSource(Protocol):
@@ -123,6 +125,8 @@ class Retained:
     left: LeftCalls | None = None
     #: The item of `_OWNED` that lists, or has listed, the hold.
     _owned: tuple[dict[_Place, Retained], _Place] | None = None
+    #: Keeps a later request from reusing the id in that item.
+    _request: object = None
 
     def __init__(self, hold: Hold) -> None:
         self.hold = hold
@@ -142,7 +146,7 @@ class Retained:
     def own(self) -> None:
         """Let the running task, greenlet or thread enter the hold again until its last entry has ended."""
         owned, place = _OWNED.get(caller_of(self.hold)).setdefault(current_owner(), {}), _place(self.hold.name)
-        self._owned = owned, place
+        self._owned, self._request = (owned, place), _request()
         owned[place] = self
 
     def disown(self) -> None:
@@ -278,7 +282,13 @@ def _await_lease(hold: Hold, seconds: float) -> Steps:
 
 
 def _place(name: str) -> _Place:
-    return name, os.getpid(), threading.get_ident()
+    return name, os.getpid(), threading.get_ident(), id(_request())
+
+
+def _request() -> object:
+    """Return the identity of the ASGI request that this thread serves. A task is one owner in all of its requests."""
+    request = current_response.get()
+    return None if request is None or running_event_loop() else request
 
 
 def of_owner(caller: Caller, name: str) -> Retained | None:

@@ -1,4 +1,4 @@
-"""`coordinator.locks(...)`: several exclusive locks for one block.
+"""`coordinator.locks(...)`: several locks for one block.
 
 Each lock is an ordinary lock with a block of its own, so stops, transactions and the checks for deadlocks treat it like
 any other. This module adds the order, the common timeout, and the release of a partial acquisition.
@@ -12,20 +12,22 @@ from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 from types import FrameType, TracebackType
+from typing import Any
 
 from coord._client.lock_request import OVER
-from coord._consensus.machine.commands import LOCK_NAME_BYTES_MAX
 from coord._features.calls.caller import Caller
 from coord._features.calls.steps import Steps, run
 from coord._features.locks import blocks
 from coord._features.locks.hold import Hold, check_granted, claim_entry, leave
 from coord._features.locks.hold_state import request_of, state_of
-from coord._features.locks.lock import Lock, abandon, for_application, timed_out
+from coord._features.locks.lock import Lock, abandon, check_not_nested, for_application, timed_out
+from coord._features.locks.names import lock_name
 from coord._features.running import lost_terms
-from coord._features.usage.arguments import FOREVER, check_name, timeout_seconds
+from coord._features.usage.arguments import FOREVER, timeout_seconds
 from coord._platform.clock import clock
 from coord._platform.scopes import Scope, calling_frame
 from coord._platform.statements import attach, with_backstop
+from coord._text.strings import plain
 from coord.errors import AlreadyHeld, CoordError
 
 #: How long a failed acquisition waits for the group to confirm its releases, in seconds. It exceeds the timeout by this
@@ -36,9 +38,8 @@ ROLLBACK_SECONDS = 0.5
 class Request:
     """The checked arguments of `Coordinator.locks`."""
 
-    def __init__(
-        self, caller: Caller, names: Sequence[str], timeout: float | timedelta | None, metric_label: str | None
-    ) -> None:
+    def __init__(self, caller: Caller, names: Sequence[str], timeout: float | timedelta | None, **options: Any) -> None:
+        """Check the arguments. `options` are those of `Coordinator.lock`, and apply to every lock."""
         for name in names:
             if isinstance(name, Iterable) and not isinstance(name, str | bytes):
                 raise TypeError(
@@ -46,15 +47,19 @@ class Request:
                     "`here.locks(*names)`."
                 )
         self.caller = caller
-        self.names = sorted({check_name(name, "lock", LOCK_NAME_BYTES_MAX) for name in names})
+        fitted = [(lock_name(name), plain(name)) for name in names]
+        #: The name of each lock by the application's name, which differs if it was shortened.
+        self.given = dict(sorted((name, short) for short, name in fitted))
+        #: The distinct names of the locks, in the order of their acquisition.
+        self.names = list(dict.fromkeys(self.given.values()))
         self.timeout = timeout
-        self._metric_label = metric_label
+        self._options = options
         timeout_seconds(timeout, 0.0)
-        for name in self.names:
-            self.new_lock(name)  # checks the name's prefix and the label
+        for name in self.names or ["unnamed"]:
+            self.new_lock(name)  # checks the name's prefix and the options
 
     def new_lock(self, name: str) -> Lock:
-        return for_application(Lock(self.caller, name, metric_label=self._metric_label))
+        return for_application(Lock(self.caller, name, **self._options))
 
 
 class Progress:
@@ -69,6 +74,8 @@ class Progress:
     def acquisitions(self) -> Iterator[tuple[Lock, float]]:
         """Yield each lock with its timeout. The caller must acquire it, and pass the result to `record`."""
         request = self._request
+        for name in request.names:
+            check_not_nested(request.new_lock(name))  # before the wait for any earlier lock
         seconds, now = timeout_seconds(request.timeout, request.caller.default_timeout), _clock_of(request.caller)
         deadline = now() + seconds
         is_first = True
@@ -95,8 +102,12 @@ class Progress:
             raise timed_out(lock)
         self.holds[lock.name] = hold
 
+    def result(self) -> dict[str, Hold]:
+        """Return the holds by the application's names."""
+        return {name: self.holds[short] for name, short in self._request.given.items()}
+
     def abandon(self) -> None:
-        """Release the locks in the background, except those that a transaction had already kept. Idempotent."""
+        """Release the locks in the background, unless an outer block or a transaction needs them. Idempotent."""
         for lock in self._locks:
             abandon(lock)
 
@@ -132,7 +143,7 @@ class Releases:
 class DirectBlock[B]:
     """A handle's open block that is not a statement, as in an `ExitStack`. Its `__exit__` does not identify it.
 
-    The locks are exclusive, so a second block can start only if the first has lost or released all of them.
+    A second block can start if the locks are shared or re-entrant, or if the first has lost or released all of them.
     """
 
     def __init__(self) -> None:
@@ -142,7 +153,7 @@ class DirectBlock[B]:
     def add(self, block: B) -> None:
         if self._blocks.setdefault(os.getpid(), block) is not block:
             raise AlreadyHeld(
-                "An earlier block on this result of locks() has lost or released its locks, but has not ended, and "
+                "An earlier block on this result of locks() has not ended. Neither block is a `with` statement, so "
                 "their exits could be confused. No lock was kept. Call locks() once for each block."
             )
 
@@ -218,7 +229,7 @@ class _Block:
             self._parts.append(part)
             blocks.add(part)
             check_granted(hold, part.entry)
-        return dict(progress.holds)
+        return progress.result()
 
     def leave(self, error: BaseException | None) -> None:
         # A lease can run out during a release, so the first release waits until all locks have been checked.
@@ -246,8 +257,8 @@ class _Block:
 
 def _can_start_block(hold: Hold) -> bool:
     state = state_of(hold)
-    # Another attempt would only get a kept hold again.
-    is_kept = state.uses is not None and bool(state.uses.keepers)
+    # Another attempt would only get the same hold again, from a transaction or an outer block.
+    is_kept = state.uses is not None and (bool(state.uses.keepers) or len(state.uses.entries) > 1)
     return state.is_held() and (is_kept or not state.must_stop)
 
 

@@ -139,7 +139,6 @@ def test_permits_and_shared_holders(at: tuple[str, str], journal: Journal, workd
     ("options", "problem"),
     [
         (("",), "lock name has 0 bytes"),
-        (("x" * 256,), "lock name has 256 bytes"),
         (("election:x",), "is reserved for elections"),
         (("x", "--permits", "0"), "permits=0"),
         (("x", "--permits", "2", "--shared"), "shared"),
@@ -149,6 +148,13 @@ def test_permits_and_shared_holders(at: tuple[str, str], journal: Journal, workd
 )
 def test_invalid_arguments_are_rejected(at: tuple[str, str], options: tuple[str, ...], problem: str) -> None:
     assert problem in error_line(2, "lock", "run", *options, *at, "--", "true")
+
+
+def test_a_long_name_is_shortened_as_in_a_program(at: tuple[str, str], alone: coord.Coordinator) -> None:
+    name = "x" * 300
+    short = alone.lock(name).name
+    assert output("lock", "run", name, *at, "--", "true") == ""
+    assert short in error_line(FAILED, "lock", "release", name, *at)
 
 
 def test_wrong_usage(at: tuple[str, str]) -> None:
@@ -425,7 +431,7 @@ def test_other_requests_are_served_at_the_limit_of_holds(
     ("more", "code", "problem"),
     [
         ({"kind": "key"}, USAGE, "kind must be 'lock' or 'election'"),
-        ({"name": "\n" * 300}, USAGE, "1 to 255"),
+        ({"name": ""}, USAGE, "1 to 255"),
         ({"kind": "election", "name": "x" * 247}, USAGE, "1 to 246"),
         ({"kind": "election", "value": "x" * 5000}, USAGE, "value"),
         ({"kind": "election", "value": msgpack.Timestamp(1)}, USAGE, "cannot be stored"),

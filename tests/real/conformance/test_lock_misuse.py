@@ -43,7 +43,7 @@ def name(prefix):
 
 def test_invalid_names_and_options(here, name):
     for make in (here.lock, here.locked):
-        for bad in ("", "x" * 256, "ä" * 128, "\ud800", "election:", "election:scheduler"):
+        for bad in ("", "election:", "election:scheduler", "election:" + "x" * 256):
             with pytest.raises(coord.ConfigurationError, match="lock name"):
                 make(bad)
         for bad in (None, 1, b"lock", ("a", "b")):

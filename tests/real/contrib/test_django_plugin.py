@@ -800,7 +800,7 @@ def test_the_examples_of_the_locks_guide_commit_while_they_hold_the_lock(project
     project.configure(ATOMIC_REQUESTS)
     (project.directory / "shop/models.py").write_text(MODELS)
     (project.directory / "shop/database.py").write_text(SQLALCHEMY_MODELS)
-    with_django, with_sqlalchemy = (block for block in blocks(read("locks")) if "from shop." in block)
+    with_django, with_sqlalchemy = (block for block in blocks(read("locks")) if "def deposit(" in block)
     source = f"""
 import sqlalchemy
 
@@ -820,10 +820,14 @@ connections['default'].commit = commit
 shop.urlpatterns.append(path("<int:pk>", deposit))
 Client().post("/1")
 
+from shop import database
 {with_sqlalchemy}
-sqlalchemy.event.listen(Session, "after_commit", committed)
-deposit(1)
+sqlalchemy.event.listen(database.Session, "after_commit", committed)
+with database.Session() as first, database.Session() as second:
+    rows = [session.get(database.Account, 1) for session in (first, second)]  # loaded before either lock
+    for session, row in zip((first, second), rows):
+        deposit(session, row)
 account.refresh_from_db()
 print(account.balance, held, warned)
 """
-    assert "2 [True, True] []" in project.script(LOCKING + source)
+    assert "3 [True, True, True] []" in project.script(LOCKING + source)

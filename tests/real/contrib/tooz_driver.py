@@ -77,12 +77,14 @@ def another_member_leads_when_the_leader_stops(start: Start) -> None:
 
 
 def a_broken_lock_can_be_acquired_by_another_member(start: Start) -> None:
-    one, other = start("one").get_lock(b"l"), start("other").get_lock(b"l")
-    assert one.acquire() and one.is_still_owner()
-    assert not other.acquire(blocking=False)
-    assert other.break_() and other.acquire(timeout=60)
-    assert not one.is_still_owner() and not one.release()
-    assert other.is_still_owner() and other.release()
+    drivers = start("one"), start("other")
+    for name in (b"l", b"long/" * 1000):
+        one, other = (driver.get_lock(name) for driver in drivers)
+        assert one.acquire() and one.is_still_owner()
+        assert not other.acquire(blocking=False)
+        assert other.break_() and other.acquire(timeout=60)
+        assert not one.is_still_owner() and not one.release()
+        assert other.is_still_owner() and other.release()
 
 
 def a_lock_that_cannot_be_checked_is_not_kept(start: Start) -> None:

@@ -37,14 +37,13 @@ def locked_name(here, url, **options):
     return name
 
 
-def test_only_computed_names_that_do_not_fit_get_a_digest(here):
+def test_only_names_that_do_not_fit_get_a_digest(here):
     assert locked_name(here, "x" * 255) == "x" * 255
     # The exact form matters, because processes of different releases must take the same lock.
     assert locked_name(here, "x" * 256) == f"{'x' * 222}~{hashlib.sha256(b'x' * 256).hexdigest()[:32]}"
     urls = ["/" + "é" * 200 + "a", "/" + "é" * 200 + "b", "/\ud800", "/\ud801", "/"]
     assert len({locked_name(here, url) for url in urls}) == len(urls)
-    with pytest.raises(coord.ConfigurationError, match="256 bytes"):
-        here.locked("x" * 256)
+    assert [here.lock(url).name for url in urls] == [locked_name(here, url) for url in urls]
     with pytest.raises(TypeError, match="must be a str"):
         locked_name(here, 7)
 

@@ -58,10 +58,11 @@ def test_a_lock_says_why_it_waits(group, node, caplog):
         pass
     with pytest.raises(coord.LockTimeout, match=f"was not called.*{NOTICE}"):
         node.locked("a", on_busy="raise")(lambda: None)()
-    with node.lock("a"):
-        assert WAIT - 2 < group.now - start < WAIT + 1
-        with pytest.raises(coord.LockTimeout, match="to see the current holder"), node.lock("a", timeout=1):
-            pass
+    hold = node.lock("a").acquire()
+    assert WAIT - 2 < group.now - start < WAIT + 1
+    with pytest.raises(coord.LockTimeout, match="to see the current holder"), node.lock("a", timeout=1):
+        pass
+    hold.release()
     logs.flush(60)
     assert caplog.text.count("cannot be granted yet") == 1
 

@@ -1,0 +1,176 @@
+"""Which blocks enclose a caller, and who owns a re-entrant lock, among threads, tasks and ASGI requests."""
+
+from __future__ import annotations
+
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AsyncExitStack, ExitStack, contextmanager
+from contextvars import copy_context
+
+import pytest
+
+import coord
+import coord.aio
+from coord._features.locks import several
+from coord._features.locks.hold_state import state_of
+from coord.contrib.asgi import Middleware
+from real.conformance.holds import in_thread
+from support.node_group import STEADY
+from support.waiting import MAX_WAIT, until
+
+
+@pytest.fixture
+def here(alone):
+    return coord.aio.Coordinator(alone)
+
+
+@contextmanager
+def wrapped(lock):
+    with lock:
+        yield
+
+
+def wait_for_request(coordinator):
+    until(lambda: coordinator.lock("a").describe().waiting, "the request")
+
+
+def test_a_context_manager_encloses_its_block(alone):
+    with wrapped(alone.lock("a")), pytest.raises(coord.AlreadyHeld), alone.lock("a", timeout=MAX_WAIT):
+        pytest.fail("the block ran")
+
+
+def test_sync_and_async_blocks_of_one_task_enclose_each_other(here):
+    async def main():
+        async with here.lock("a"):
+            with pytest.raises(coord.AlreadyHeld), here.sync.lock("a", timeout=MAX_WAIT):
+                pytest.fail("the block ran")
+        with here.sync.lock("a"), pytest.raises(coord.AlreadyHeld):
+            async with here.lock("a", timeout=MAX_WAIT):
+                pytest.fail("the block ran")
+
+    asyncio.run(main())
+
+
+def test_a_timed_block_waits_for_a_stack_that_another_thread_closes(alone):
+    stack = ExitStack()
+    stack.enter_context(alone.lock("a"))
+    closing = in_thread(lambda: (wait_for_request(alone), stack.close()))
+    with alone.lock("a", timeout=MAX_WAIT) as hold:
+        assert hold.held()
+    closing.result(MAX_WAIT)
+
+
+def test_a_timed_block_waits_for_a_stack_that_another_task_closes(here):
+    async def close(stack):
+        await asyncio.to_thread(wait_for_request, here.sync)
+        await stack.aclose()
+
+    async def main():
+        stack = AsyncExitStack()
+        await stack.enter_async_context(here.lock("a"))
+        closing = asyncio.create_task(close(stack))
+        async with here.lock("a", timeout=MAX_WAIT) as hold:
+            assert hold.held()
+        await closing
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("wrap", [wrapped, lambda lock: lock])
+def test_a_child_task_waits_for_the_sync_block_of_its_parent(here, wrap):
+    async def child():
+        async with here.lock("a", timeout=MAX_WAIT) as hold:
+            return hold.held()
+
+    async def main():
+        with wrap(here.sync.lock("a")):
+            task = asyncio.create_task(child())
+            await asyncio.to_thread(wait_for_request, here.sync)
+        assert await task
+
+    asyncio.run(main())
+
+
+def test_locks_enter_an_outer_hold_that_must_stop(alone, monkeypatch):
+    with alone.lock("a", reentrant=True) as outer:
+        # As after a lease that was overdue and has recovered. Another attempt would get the same hold.
+        monkeypatch.setattr(type(state_of(outer)), "must_stop", property(lambda state: state is state_of(outer)))
+        with alone.locks("a", "b", reentrant=True, timeout=MAX_WAIT) as holds:
+            assert holds["a"] is outer
+
+
+def test_slow_releases_leave_the_outer_hold_of_a_task_alone(here, monkeypatch):
+    monkeypatch.setattr(several.Releases, "can_skip_wait", lambda self, was_covered: True)
+
+    async def main():
+        async with here.lock("a", reentrant=True) as outer:
+            async with here.locks("a", "b", reentrant=True):
+                call = asyncio.get_running_loop().run_in_executor(None, wait_for_request, here.sync)
+            assert outer.held()
+            waiting = in_thread(here.sync.lock("a").acquire)
+            await call
+        return waiting
+
+    asyncio.run(main()).result(MAX_WAIT).release()
+
+
+@pytest.mark.parametrize(
+    ("nesting", "order"), [(("a", "ab"), "ab"), (("ab", "a"), "ab"), (("ab", "a"), "ba"), (("ab", "ab"), "ba")]
+)
+def test_nested_reentrant_blocks_are_cancelled_only_once(here, nesting, order):
+    cleaned = []
+    outer, inner = (
+        here.locks(*names, reentrant=True) if len(names) > 1 else here.lock(names, reentrant=True) for names in nesting
+    )
+
+    async def main():
+        with pytest.raises(coord.LockLost):  # noqa: PT012
+            async with outer as first, inner as second:
+                holds = first if isinstance(first, dict) else second
+                state_of(holds[order[0]]).signal_stop()
+                try:
+                    await asyncio.sleep(MAX_WAIT)
+                finally:
+                    state_of(holds[order[1]]).signal_stop()
+                    await asyncio.sleep(0.01)
+                    cleaned.append(True)
+        assert not asyncio.current_task().cancelling()
+
+    asyncio.run(main())
+    assert cleaned
+
+
+@pytest.fixture
+def opened(tmp_path):
+    with coord.open(data_dir=tmp_path / "data", options=STEADY, mode="thread", timeout=MAX_WAIT) as coordinator:
+        yield coordinator
+
+
+@pytest.mark.parametrize("kind", ["http", "websocket"])
+def test_a_thread_owns_a_lock_only_for_its_request(opened, kind):
+    here = coord.aio.Coordinator(opened)
+    lock, contexts = here.sync.lock("a", reentrant=True), []
+
+    async def app(scope, receive, send):
+        contexts.append(copy_context())
+        async with here.lock("b", reentrant=True, timeout=MAX_WAIT):  # a task is the owner in all of its requests
+            pass
+
+    async def main():
+        async with here.lock("b", reentrant=True):
+            for _ in range(2):
+                await Middleware(app, here=here)({"type": kind}, None, None)
+
+    asyncio.run(main())
+    first, second = contexts
+    with ThreadPoolExecutor(1) as pool:
+
+        def serve(request, function, *arguments):
+            return pool.submit(request.copy().run, function, *arguments).result(MAX_WAIT)
+
+        hold = serve(first, lock.acquire)
+        assert serve(second, lock.acquire, False) is None
+        assert serve(first, lock.acquire, False) is hold
+        for _ in range(2):
+            serve(first, lock.release)
+    assert not lock.locked()

@@ -448,7 +448,7 @@ class Coordinator:
             forever, 0 tries each lock once, and None uses `default_timeout`.
 
         The other arguments are the same as for `lock`, and apply to every lock. Each `ttl` starts when its own lock is
-        granted. Outside a `with` statement, as in an `ExitStack`, one result can have only one open block.
+        granted. Outside a `with` statement, as in an `ExitStack`, one result serves only one holder at a time.
 
         Each lock behaves as in a `with` block of `lock`, including in a Django transaction. If any hold is lost, the
         statement releases the others at the end of the block, and raises LockLost. If a hold is lost before the block

@@ -35,7 +35,7 @@ class Locks:
         try:
             holds = await block.enter()
             if holds and not is_statement:
-                self._direct.add(block)
+                self._direct.add(block, list(holds.values()))
             return holds
         except BaseException:
             block.abandon()

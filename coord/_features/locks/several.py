@@ -143,26 +143,35 @@ class Releases:
 class DirectBlock[B]:
     """A handle's open block that is not a statement, as in an `ExitStack`. Its `__exit__` does not identify it.
 
-    A second block can start if the locks are shared or re-entrant, or if the first has lost or released all of them.
+    Nested blocks of a re-entrant owner have the same holds, and end in reverse order. Any other second block is
+    refused. It can start if the locks admit several holders, or if the first has lost or released all of them.
     """
 
     def __init__(self) -> None:
-        #: By process id, because a forked child does not continue the blocks of its parent's threads.
-        self._blocks: dict[int, B] = {}
+        #: The holds and their blocks, by process id, because a forked child does not continue its parent's blocks.
+        self._open: dict[int, tuple[list[Hold], list[B]]] = {}
 
-    def add(self, block: B) -> None:
-        if self._blocks.setdefault(os.getpid(), block) is not block:
+    def add(self, block: B, holds: list[Hold]) -> None:
+        first_holds, nested = self._open.setdefault(os.getpid(), (holds, [block]))
+        if first_holds != holds:
             raise AlreadyHeld(
                 "An earlier block on this result of locks() has not ended. Neither block is a `with` statement, so "
                 "their exits could be confused. No lock was kept. Call locks() once for each block."
             )
+        if block not in nested:
+            nested.append(block)
 
     def get(self) -> B | None:
-        return self._blocks.get(os.getpid())
+        return next(reversed(self._nested()), None)
 
     def discard(self, block: B) -> None:
-        if self.get() is block:
-            self._blocks.pop(os.getpid(), None)
+        if (nested := self._nested()) == [block]:
+            self._open.pop(os.getpid(), None)
+        elif block in nested:
+            nested.remove(block)
+
+    def _nested(self) -> list[B]:
+        return self._open.get(os.getpid(), ([], []))[1]
 
 
 class Locks:
@@ -180,7 +189,7 @@ class Locks:
         try:
             holds = block.enter(Scope(caller))
             if holds and not is_statement:
-                self._direct.add(block)
+                self._direct.add(block, list(holds.values()))
             return holds
         except BaseException:
             block.abandon()

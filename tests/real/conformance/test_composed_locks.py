@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import ExitStack
+
 import pytest
 
 import coord
@@ -36,6 +38,16 @@ def test_reentrant_locks_leave_the_outer_hold_alone(here, other, names):
             pytest.fail("the block ran")
         assert outer.held() and is_busy(other, a)
     assert other.lock(a).acquire(timeout=MAX_WAIT)
+
+
+def test_one_reentrant_result_nests_in_exit_stacks(here, other, names):
+    locks = here.locks(*names, reentrant=True)
+    with ExitStack() as outer:
+        holds = outer.enter_context(locks)
+        with ExitStack() as inner:
+            inner.enter_context(locks)
+        assert all(hold.held() for hold in holds.values())
+    assert all(other.lock(name).acquire(timeout=MAX_WAIT) for name in names)
 
 
 def test_the_options_apply_to_every_lock(here, other, names):

@@ -101,6 +101,10 @@ CALLS = [
     Call("Lock.__enter__ Lock.__exit__", lambda s, **t: s.enter(s.here.lock(s.name, **t))),
     Call("Lock.__enter__ (a semaphore)", lambda s, **t: s.enter(s.here.lock(s.name, permits=2, **t))),
     Call("Coordinator.locks", lambda s, **t: s.enter(s.here.locks(s.name, f"{s.name}/second", **t))),
+    Call(
+        "Coordinator.locks (re-entrant)",
+        lambda s, **t: s.enter_twice(s.here.locks(s.name, f"{s.name}/second", reentrant=True, **t)),
+    ),
     Call("Lock.__enter__ (re-entrant)", lambda s, **t: s.enter_twice(s.here.lock(s.name, reentrant=True, **t))),
     Call("Lock.release", lambda s: s.lock.release(), after=Scene.acquire),
     Call("Lock.locked", lambda s: s.lock.locked()),

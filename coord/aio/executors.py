@@ -1,14 +1,17 @@
-"""Finds the calls of `run_in_executor` and `asyncio.to_thread` whose wait is cancelled under a hold.
+"""Finds the calls of `run_in_executor` and `asyncio.to_thread` that the work under a hold leaves running.
 
-asyncio does not reveal them, so the method is wrapped on the event loop's instance. A default executor of our own would
-replace the application's, and would miss the other executors.
+A call is left when its wait is cancelled, or when the work ends with an exception after its task has awaited the call.
+The second test cannot replace the first: work may catch its own timeout, or cancel a task that it has never awaited.
+
+asyncio does not reveal the calls, so the method is wrapped on the event loop's instance. A default executor of our own
+would replace the application's, and would miss the other executors.
 """
 
 from __future__ import annotations
 
 import asyncio
 import socket
-import weakref
+from asyncio import current_task, get_running_loop
 from collections.abc import Callable, Iterator
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from contextlib import contextmanager
@@ -16,6 +19,7 @@ from contextvars import Context, ContextVar
 from functools import partial
 from inspect import iscoroutinefunction, ismethod
 from typing import Any
+from weakref import ref
 
 from coord._features.locks.left_calls import ExecutorCall, LeftCalls
 
@@ -25,8 +29,12 @@ _markers: ContextVar[tuple[list[LeftCalls], ...]] = ContextVar("coord.executors"
 
 
 def track(left: LeftCalls) -> Callable[[], None]:
-    """Add the cancelled calls of this context and its later copies to `left`, until the returned function is called."""
-    loop = asyncio.get_running_loop()
+    """Add the cancelled calls of this context and its later copies to `left`, until the returned function is called.
+
+    If the work ends with an exception, call `left.add_awaited` first.
+    """
+    loop = get_running_loop()
+    left.task = ref(current_task())
     attributes = getattr(loop, "__dict__", {})  # a loop without attributes cannot be wrapped
     if not isinstance(earlier := attributes.get("run_in_executor"), _RunInExecutor):
         attributes["run_in_executor"] = _RunInExecutor(loop, earlier)
@@ -46,6 +54,9 @@ def tracking(left: LeftCalls) -> Iterator[None]:
     end = track(left)
     try:
         yield
+    except BaseException:
+        left.add_awaited()
+        raise
     finally:
         end()
 
@@ -55,7 +66,7 @@ class _RunInExecutor:
 
     def __init__(self, loop: asyncio.AbstractEventLoop, earlier: Callable[..., Any] | None) -> None:
         """`earlier` is another library's replacement of the method, if there is one."""
-        self._loop = weakref.ref(loop)  # a cycle would delay the end of the tasks of a dropped loop
+        self._loop = ref(loop)  # a cycle would delay the end of the tasks of a dropped loop
         self._earlier = earlier
 
     def __call__(self, executor: Executor | None, func: Callable[..., Any], *arguments: Any) -> Any:
@@ -85,6 +96,18 @@ def _is_exempt(function: Any, loop: asyncio.AbstractEventLoop) -> bool:
     return function is socket.getaddrinfo or function is socket.getnameinfo
 
 
+def _waiters(future: asyncio.Future[Any]) -> set[object]:
+    """Return the tasks that await `future`, directly or through other tasks."""
+    try:
+        graph = asyncio.capture_call_graph(future, limit=0)
+    except RecursionError:  # asyncio does not detect tasks that await each other
+        return set()
+    graphs = [] if graph is None else list(graph.awaited_by)
+    for graph in graphs:
+        graphs += graph.awaited_by
+    return {graph.future for graph in graphs}
+
+
 class _Tracked(partial[Any]):
     """A function with `ExecutorCall.run` around it. If a default executor pickles it, the function runs untracked."""
 
@@ -105,18 +128,34 @@ class _Recorder(Executor):
 
 
 class _Outcome(asyncio.Future[Any]):
-    """Mirrors the future of a call, and notices if it is cancelled after something has started to wait for it."""
+    """Mirrors the future of a call, and notices which tasks wait for it, and whether their wait is cancelled."""
 
     def __init__(self, source: asyncio.Future[Any], call: ExecutorCall) -> None:
         super().__init__(loop=source.get_loop())
         self._source: asyncio.Future[Any] | None = source
         self._call = call
         self._is_awaited = False
+        self._awaiting: set[LeftCalls] = set()
         source.add_done_callback(self._copy)
 
     def add_done_callback(self, fn: Any, /, **keywords: Any) -> None:
         self._is_awaited = True  # tasks, `gather` and `wait_for` all wait in this way
         super().add_done_callback(fn, **keywords)
+        # Check now, because `gather` forgets its tasks as soon as one fails. Check again in the next loop iteration,
+        # because an eager task makes its call before its parent can await it, and `wait` registers after this method.
+        if not self._record_waiters():
+            self.get_loop().call_soon(self._record_waiters)
+
+    def _record_waiters(self) -> bool:
+        """Record the call in each owner whose task awaits it. Return whether no owner remains to be checked."""
+        if self.done():
+            return True
+        call, waiters = self._call, _waiters(self)
+        awaiting = [owner for owner in call.owners if owner.task is not None and owner.task() in waiters]
+        for owner in awaiting:
+            owner.awaited_calls[call] = None
+        self._awaiting.update(awaiting)
+        return self._awaiting.issuperset(call.owners)
 
     def cancel(self, msg: Any = None) -> bool:
         if not super().cancel(msg):
@@ -129,6 +168,9 @@ class _Outcome(asyncio.Future[Any]):
 
     def _copy(self, source: asyncio.Future[Any]) -> None:
         self._source = None
+        self._call.future.cancel()  # it is still pending if the executor has failed, or has pickled the function
+        while self._awaiting:
+            del self._awaiting.pop().awaited_calls[self._call]
         if source.cancelled():
             self.cancel()
             return

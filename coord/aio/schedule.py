@@ -87,8 +87,8 @@ class AsyncSchedule(Schedule):
     def call(self, due: float, hold: Hold, run: JobInvocation, work: WorkCall) -> None:
         def wait(awaitable: Awaitable[object]) -> None:
             exits: list[SystemExit] = []
-            run.coroutine = weakref.ref(coroutine := _catch_exit(run, awaitable, exits))
             loop, left = self._callbacks.event_loop, LeftCalls(state_of(hold))
+            run.coroutine = weakref.ref(coroutine := _catch_exit(run, awaitable, exits, left))
             with left.awaited():
                 try:
                     with run.holds.cancellable():
@@ -103,7 +103,7 @@ class AsyncSchedule(Schedule):
         work.run(self._bind(due, hold), partial(check_result, what="schedule"), wait, self.function.is_async)
 
 
-async def _catch_exit[T](run: JobInvocation, work: Awaitable[T], exits: list[SystemExit]) -> T | None:
+async def _catch_exit[T](run: JobInvocation, work: Awaitable[T], exits: list[SystemExit], left: LeftCalls) -> T | None:
     """Await `work`, and append any SystemExit to `exits` instead of letting it stop the event loop.
 
     A SystemExit from a signal handler that interrupted the job is re-raised, because it is meant to end the process.
@@ -116,6 +116,7 @@ async def _catch_exit[T](run: JobInvocation, work: Awaitable[T], exits: list[Sys
         # `interrupt_in` misses a handler that deletes its arguments, and `handlers` misses a wrapped handler.
         if interrupt_in(error) is error or any(frame.f_code in handlers for frame, _ in walk_tb(error.__traceback__)):
             raise
+        left.add_awaited()
         exits.append(error)
         return None
 

@@ -1,7 +1,7 @@
-"""The executor calls that a cancellation has left running under a hold.
+"""The executor calls that a cancellation or an exception has left running under a hold.
 
-Cancelling a task does not stop the thread that it awaits, so the hold must outlast the task. `coord.aio.executors`
-finds these calls. This module does not import asyncio, because synchronous stops use it too.
+Neither stops the thread that a task was awaiting, so the hold must outlast the task. `coord.aio.executors` finds these
+calls. This module does not import asyncio, because synchronous stops use it too.
 """
 
 from __future__ import annotations
@@ -58,11 +58,16 @@ class ExecutorCall:
 class LeftCalls:
     """The calls that one block or function has left running. Any thread may use it, and only the waits block."""
 
+    #: A weak reference to the task of the block or function. `coord.aio.executors.track` sets it.
+    task: Callable[[], object] | None = None
+    _is_closed = False
+
     def __init__(self, hold: HoldState) -> None:
         self.hold = hold
         #: The calls that are still running. Iterate over a copy.
         self.calls: dict[ExecutorCall, None] = {}
-        self._is_closed = False
+        #: The unfinished calls that `task` has awaited, directly or through other tasks. Iterate over a copy.
+        self.awaited_calls: dict[ExecutorCall, None] = {}
         self._at_end: list[Callable[[], object]] = []
 
     def add(self, call: ExecutorCall) -> None:
@@ -72,6 +77,15 @@ class LeftCalls:
             call.future.add_done_callback(partial(self.discard, call))
             if self not in call.owners:  # `exempt_this_thread` has just run
                 self.discard(call)
+
+    def add_awaited(self) -> None:
+        """Add the calls that the task has awaited, because the block or function is ending with an exception.
+
+        A queued call counts too. Another task may still await it, so it will run.
+        """
+        for call in self.awaited_calls.copy():
+            if self in call.owners:
+                self.add(call)
 
     def take_over(self, other: LeftCalls) -> None:
         """Add the running calls of a block that has ended."""
@@ -128,7 +142,7 @@ class LeftCalls:
             self.wait()
 
     def then(self, act: Callable[[], object]) -> None:
-        """Call `act` once, on any thread, when no call is left. Call `close` first."""
+        """Call `act` once, on any thread, when no call is left. No call may be added afterwards."""
         self._at_end.append(act)
         self._check_end()
 

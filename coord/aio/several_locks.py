@@ -108,7 +108,8 @@ class _Block:
                 if is_inner or part.interruption.interrupted or not releases.can_skip_wait(was_covered):
                     await leave(self._bridge, part, error)
                 else:
-                    part.left.close()
+                    if error is not None:
+                        part.left.add_awaited()
                     release_late(part.hold, part.left)
                     part.abandon()
             except CoordError as failure:

@@ -124,11 +124,11 @@ def test_every_kind_of_work_keeps_its_hold(kind):
 
 def test_a_step_that_fails_immediately_does_not_hide_the_other_call():
     async def reject():
-        raise ValueError
+        raise ConnectionError
 
     async def main():
         async with stepping() as (here, step):
-            with pytest.raises(ValueError):
+            with pytest.raises(ConnectionError):
                 async with here.lock("mail"):
                     await asyncio.gather(reject(), asyncio.to_thread(step))
             await assert_kept_for(step, here, "mail")

@@ -6,7 +6,6 @@ loops, so `/metrics` responds even while a loop is stuck.
 
 from __future__ import annotations
 
-import logging
 import threading
 import weakref
 from collections import defaultdict
@@ -20,6 +19,7 @@ from prometheus_client.metrics_core import Metric
 from prometheus_client.multiprocess import MultiProcessCollector
 from prometheus_client.registry import Collector
 
+from coord._logs.logs import blocking_logger
 from coord._platform.interrupts import call_locked
 from coord.metrics.families import FAMILIES, Family, Key
 from coord.metrics.siblings import SiblingSource
@@ -28,7 +28,7 @@ from coord.metrics.siblings import SiblingSource
 GLOBAL = REGISTRY
 Registry = CollectorRegistry
 
-logger = logging.getLogger("coord.metrics")
+logger = blocking_logger("coord.metrics")
 
 
 class MetricsSource(Protocol):

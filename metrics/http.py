@@ -19,7 +19,6 @@ from __future__ import annotations
 import contextlib
 import errno
 import ipaddress
-import logging
 import os
 import socket
 import threading
@@ -32,6 +31,7 @@ from wsgiref.simple_server import WSGIRequestHandler, WSGIServer
 
 from prometheus_client import CollectorRegistry, make_wsgi_app
 
+from coord._logs.logs import blocking_logger
 from coord._platform import sigpipe
 from coord._platform.event_loops import to_thread
 from coord._platform.sockets import bind_exclusively
@@ -50,7 +50,7 @@ from coord.metrics.pages import (
 )
 from coord.metrics.pages import WsgiApp as WsgiApp
 
-logger = logging.getLogger("coord.metrics")
+logger = blocking_logger("coord.metrics")
 
 #: Maximum number of concurrent requests. The server refuses further connections.
 _REQUESTS_MAX = 32

@@ -3,7 +3,7 @@
 A log handler can block indefinitely on a full pipe, a slow disk or a socket, and the Raft thread must never block like
 that. (A blocked stderr once hung all reads in etcd.) The writer thread exists only while there are records to write.
 If the process cannot start that thread, the caller writes the records itself.
-Handlers, levels and formats are left to the application.
+Handlers, levels and formats are left to the application, but a disabled logger still passes on warnings and errors.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from collections import deque
 from collections.abc import Callable
 from contextvars import Context, copy_context
 from types import TracebackType
+from typing import Any
 
 from coord._logs.tracebacks import application_traceback
-from coord._logs.warn_once import WarnOnce
 from coord._platform import forks
 from coord._platform.forks import ForkGuard
 from coord._platform.interrupts import Mutex, acquire_into, ignoring, interrupt_in
@@ -39,7 +39,6 @@ _DROPPED = "%d messages were dropped because a log handler was too slow."
 
 #: By name. Unlike `logging.getLogger`, a lookup here takes no lock.
 _loggers: dict[str, logging.Logger] = {}
-_disabled_warning = WarnOnce()
 
 
 _STACK_SUFFIX = "\n%s"
@@ -60,7 +59,7 @@ class Log:
     """
 
     def __init__(self, name: str) -> None:
-        self._logger = blocking_logger(name)
+        self._logger = _named(name)
 
     def log(self, level: int, message: str, *args: object, **fields: object) -> None:
         self._emit(level, message, args, fields)
@@ -98,13 +97,9 @@ class Log:
         context: Context | None = None,
         trace: TracebackType | None = None,
     ) -> None:
-        logger = self._logger
+        logger = _enabled(self._logger)
         # The logger's own check may wait for the global lock of `logging`, which this thread must never do.
         if level < logger.getEffectiveLevel() or level <= logger.manager.disable:
-            return
-        if logger.disabled:
-            if level >= logging.WARNING:
-                _report_disabled()
             return
         file, line, function = _call_site()
         raised = None if error is None else (type(error), error, trace or error.__traceback__)
@@ -119,15 +114,6 @@ class Log:
         _writer.take(logger, record, context)
 
 
-def _report_disabled() -> None:
-    """Warn once, through a logger that did not exist yet when the application disabled the others."""
-    if _disabled_warning.is_first() and not logging.getLogger("coord.logging").disabled:
-        Log("coord.logging").warning(
-            "coord has dropped a warning, because its loggers are disabled. Pass disable_existing_loggers=False to "
-            "dictConfig or fileConfig, which Alembic's env.py also calls. To silence coord, set its logger's level."
-        )
-
-
 def _call_site() -> tuple[str, int, str]:
     """Return the file, line and function that called a method of `Log`, or the placeholders of `logging`."""
     with ignoring(AttributeError, ValueError):
@@ -136,8 +122,30 @@ def _call_site() -> tuple[str, int, str]:
     return "(unknown file)", 0, "(unknown function)"
 
 
-def blocking_logger(name: str) -> logging.Logger:
-    """Return a regular logger that escapes control characters, for threads that can afford to block in a handler."""
+def blocking_logger(name: str) -> logging.LoggerAdapter[logging.Logger]:
+    """Return a logger that escapes control characters, for threads that can afford to block in a handler."""
+    return _BlockingLogger(_named(name))
+
+
+class _BlockingLogger(logging.LoggerAdapter[logging.Logger]):
+    def log(self, level: int, msg: object, *args: object, stacklevel: int = 1, **keywords: Any) -> None:
+        _enabled(self.logger).log(level, msg, *args, stacklevel=stacklevel + 1, **keywords)
+
+
+def _enabled(logger: logging.Logger) -> logging.Logger:
+    """Return `logger`, or if it is disabled, a substitute that passes warnings and errors to the same handlers.
+
+    By default, `dictConfig` and `fileConfig` disable every existing logger, and Alembic calls the latter in each
+    migration. That must not hide the failures of background work, which no caller sees. Levels and filters still apply.
+    """
+    if not logger.disabled:
+        return logger
+    substitute = logging.Logger(logger.name, max(logging.WARNING, logger.getEffectiveLevel()))
+    substitute.parent, substitute.filters = logger, logger.filters
+    return substitute
+
+
+def _named(name: str) -> logging.Logger:
     logger = logging.getLogger(name)
     logger.addFilter(_escape)
     logger.addFilter(_avoid_closed_streams)
@@ -248,12 +256,12 @@ class _Writer:
                 dropped, self._dropped = self._dropped, 0
                 if dropped:
                     with self._handling.lock:
-                        logging.getLogger("coord").warning(_DROPPED, dropped)
+                        _enabled(logging.getLogger("coord")).warning(_DROPPED, dropped)
                 if self._waiting:
                     logger, record, context = self._waiting.popleft()
                     if self._should_write(record):
                         with self._handling.lock:
-                            (Context() if context is None else context).run(logger.handle, record)
+                            (Context() if context is None else context).run(_enabled(logger).handle, record)
         finally:
             self._ident = 0
 

@@ -61,12 +61,9 @@ def warn(*keys):
         _connections._warn_once(key)
         export.warn_once(key)
         multiprocess._warn_once(key, "remedy")
-        disabled.warning(key)
     logs.flush(60)
 
 logging.basicConfig(format="%(name)s")
-disabled = logs.Log("coord.disabled")
-logging.getLogger("coord.disabled").disabled = True
 warn("first", "first")
 if not os.fork():
     warn("first", "second")
@@ -81,7 +78,7 @@ def test_a_warning_of_the_process_is_logged_once_for_each_cause_and_a_child_does
     environment = {**os.environ, "PYTHONPATH": search_path()}
     done = subprocess.run(command, env=environment, capture_output=True, text=True)
     by_cause = ["coord.usage", "coord.transactions", "coord.host", "coord.host", "coord.metrics"]
-    assert sorted(done.stderr.split()) == sorted([*by_cause, *by_cause, "coord.logging"]), done.stderr
+    assert sorted(done.stderr.split()) == sorted([*by_cause, *by_cause]), done.stderr
 
 
 def test_a_warning_of_a_coordinator_is_not_repeated_after_a_restart(here, logged):

@@ -233,24 +233,3 @@ logs.flush(30)
 os._exit(0)
 """
     assert "last words" in script(directory, source)
-
-
-def test_loggers_that_the_applications_configuration_has_disabled_are_reported_once(directory):
-    source = """
-import logging.config, sys
-from coord._logs import logs
-
-log = logs.Log("coord.host")
-logging.config.dictConfig({"version": 1})
-logging.basicConfig(stream=sys.stdout)
-logging.getLogger("coord.host").setLevel(logging.ERROR)
-log.warning("unwanted")
-logs.flush(30)
-print("quiet")
-log.error("first")
-log.error("second")
-logs.flush(30)
-"""
-    quiet, line = script(directory, source).splitlines()
-    assert quiet == "quiet"
-    assert "disable_existing_loggers=False" in line

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from coord._features.usage.callbacks import check_result
 from coord._logs.logs import Log
+from coord._platform.callback_scope import call_in_scope
 from coord._platform.threads import ReentrantEvent
 from coord._text.passwords import without_passwords
 from coord.errors import CoordError
@@ -59,7 +60,7 @@ def watch_health(session: Session, loop: Loop, healthcheck: Callable[[], object]
 def _problem(healthcheck: Callable[[], object]) -> str:
     """Run the health check. Return the reason for its failure, or "" if it passed."""
     try:
-        healthy = check_result(healthcheck(), "healthcheck")
+        healthy = check_result(call_in_scope(healthcheck), "healthcheck")
         if isinstance(healthy, Future):
             return "the health check returned a future instead of its result"
         return "" if healthy else "the health check failed"

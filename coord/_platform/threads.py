@@ -18,6 +18,7 @@ from functools import partial
 from typing import Any, Protocol
 
 from coord._logs.logs import Log
+from coord._platform.callback_scope import call_in_scope
 from coord._platform.clock import clock
 from coord._platform.gil import lower_switch_interval, restore_switch_interval
 from coord._platform.interrupts import call_locked, ignoring, reraise_interrupt
@@ -475,7 +476,7 @@ class Dispatcher:
 
 
 def attempt(task: Task) -> None:
-    """Run a callback in an empty context, and log its exception.
+    """Run a callback in an empty context and inside `callback_scope`, and log its exception.
 
     The thread's own context may come from the request that started the thread, or from an earlier callback.
     """
@@ -484,7 +485,7 @@ def attempt(task: Task) -> None:
 
 def _attempt(task: Task) -> None:
     try:
-        task()
+        call_in_scope(task)
     except KeyboardInterrupt:
         raise
     except BaseException as error:

@@ -23,6 +23,7 @@ from coord._features.running.enclosing import for_caller
 from coord._features.usage.arguments import timeout_seconds
 from coord._features.usage.callbacks import check_callable
 from coord._platform.call_queues import THREADS, CallQueues, kind_of_call
+from coord._platform.callback_scope import call_in_scope
 from coord._platform.clock import clock
 from coord._platform.event_loops import TaskWaiter, outcome_of
 from coord._platform.forks import WeakOrderedSet
@@ -85,7 +86,8 @@ class Bridge:
     def submit(self, function: Callable[[], T], kind: Hashable = None) -> Future[T]:
         """Queue `function` behind the calls of its kind. Raises Unavailable if the process is at its thread limit."""
         self.callbacks.bind()
-        return self._queues.submit(for_caller(function), kind or kind_of_call(function), self._start_thread)
+        call: Callable[[], T] = partial(call_in_scope, for_caller(function))
+        return self._queues.submit(call, kind or kind_of_call(function), self._start_thread)
 
     def _start_thread(self, function: Callable[[], None]) -> None:
         self._pool.submit(function).add_done_callback(self._end_idle_threads)
@@ -243,7 +245,7 @@ def spawn[T](function: Callable[[], T], execute: Callable[[Callable[[], None]], 
 
     def run() -> None:
         try:
-            work.set_result(function())
+            work.set_result(call_in_scope(function))
         except BaseException as error:
             work.set_exception(error)
 

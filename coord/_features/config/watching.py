@@ -31,6 +31,7 @@ from coord._features.usage import misuse
 from coord._features.usage.callbacks import check_ignored, check_sync
 from coord._logs.logs import blocking_logger
 from coord._platform import forks
+from coord._platform.callback_scope import call_in_scope
 from coord._platform.threads import Dispatcher, RunningCallback, Task, Waitable, attempt
 from coord._text.strings import plain
 from coord.errors import ClosedError, CoordError, ForkedError, PermanentError, Unavailable
@@ -132,7 +133,7 @@ class _WatchSource:
                 loop.dispatcher.running = RunningCallback(partial(_has_backlog, loop.dispatcher, watch))
             context = Context()  # one for each event, as for other callbacks
             try:
-                check_ignored(context.run(self._callback, event), "watch(callback=...)")
+                check_ignored(context.run(call_in_scope, self._callback, event), "watch(callback=...)")
             except KeyboardInterrupt:
                 raise
             except BaseException:

@@ -33,6 +33,7 @@ from coord._features.usage.arguments import timeout_seconds
 from coord._features.usage.callbacks import check_ignored, check_sync
 from coord._logs.logs import Log
 from coord._platform import forks
+from coord._platform.callback_scope import call_in_scope
 from coord._platform.threads import Bell, copy_error
 from coord.errors import (
     ClosedError,
@@ -372,7 +373,7 @@ class Observation:
             context = Context()  # one for each change, as for other callbacks
             try:
                 self._calling = threading.get_ident()
-                check_ignored(context.run(self._callback, read(info)), "observe(callback=...)")
+                check_ignored(context.run(call_in_scope, self._callback, read(info)), "observe(callback=...)")
             except KeyboardInterrupt:
                 raise
             except BaseException as error:

@@ -9,6 +9,7 @@ defaults to "coord-data" in BASE_DIR. That default is for development, so set CO
 `async_here` is the same coordinator for asyncio, whose jobs need an ASGI server or `manage.py coord worker`.
 
 Declare background work in the `jobs` module of an installed app. Its database connections are closed when it ends.
+The same applies to each call of a callback, such as that of a watch.
 A cron expression that depends on the time zone needs `tz`, unless TIME_ZONE is UTC.
 
 An exclusive lock that a thread releases inside `atomic()` stays held until the transaction ends, and a job that would
@@ -34,7 +35,7 @@ from coord._features.calls.caller import caller_of
 from coord._features.jobs.project_zone import PROJECT_ZONE
 from coord._features.locks.app_transactions import APP_TRANSACTIONS
 from coord._logs.logs import blocking_logger
-from coord._platform import forks
+from coord._platform import callback_scope, forks
 from coord._process import frameworks
 from coord.contrib import asgi
 from coord.contrib._wsgi_start import REQUEST_SECONDS, on_request, serve_in_forked_workers, serve_once_loaded
@@ -66,7 +67,8 @@ def __getattr__(name: str) -> Any:
 def _handle() -> coord.aio.Coordinator:
     if not _handles:
         sync = from_settings()
-        sync.wrap_work(closing_connections)
+        callback_scope.install(closing_connections)
+        sync.wrap_work(closing_connections)  # so that a transaction left open ends before the work's lock is released
         APP_TRANSACTIONS.set(caller_of(sync), AtomicBlocks())
         PROJECT_ZONE.set(caller_of(sync), project_zone)
         forks.after_fork(forget_pools)

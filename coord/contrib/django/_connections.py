@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, MutableMapping
+from collections.abc import Container, Iterator, MutableMapping
 from concurrent.futures import Executor
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -26,16 +26,19 @@ _inherited: list[object] = []
 
 
 @contextmanager
-def closing_connections(work: object) -> Iterator[None]:
-    """Surround one run, hook or shard function, in a thread or a task.
+def closing_connections(work: object = None) -> Iterator[None]:
+    """Surround one run, hook, shard function or callback, in a thread or a task, and close the connections it opens.
 
+    A connection that is already open belongs to the caller, whose transaction would be rolled back by closing it.
     A failed cleanup is only logged. An exception would fail the work, which would then be repeated.
     """
+    callers: list[Any] = []
+    clean_up(_log, lambda: callers.extend(_open_connections()))
     try:
         with _own_orm_thread():
             yield
     finally:
-        clean_up(_log, _close)
+        clean_up(_log, partial(_close, callers))
 
 
 @contextmanager
@@ -106,7 +109,11 @@ def _warn_once(message: str) -> None:
         _logger.warning(message)
 
 
-def _close() -> None:
-    for connection in thread_connections():
-        if connection.connection is not None:  # on an event loop, `close` raises even if there is nothing to close
+def _open_connections() -> list[Any]:
+    return [connection for connection in thread_connections() if connection.connection is not None]
+
+
+def _close(keep: Container[Any] = ()) -> None:
+    for connection in _open_connections():  # on an event loop, `close` raises even if there is nothing to close
+        if connection not in keep:
             clean_up(_log, connection.close)

@@ -15,10 +15,8 @@ from django.utils import timezone
 import coord
 from coord._backends.second_group import guard_of
 from coord._entry_points.environment import declare_django_default
-from coord._features.usage.callbacks import check_sync
 from coord._settings import setting_warnings, variables
 from coord._settings.setting_warnings import Mistake
-from coord.contrib.django._connections import closing_connections
 from coord.errors import ConfigurationError
 
 
@@ -34,10 +32,6 @@ def from_settings() -> coord.Client:
     arguments = dict(given)
     if (base := getattr(settings, "BASE_DIR", None)) is not None:
         arguments.setdefault("data_dir", os.path.join(base, "coord-data"))
-    if (healthcheck := given.get("healthcheck")) is not None:
-        check_sync(healthcheck, "healthcheck")
-        # Otherwise, one broken database connection would fail every later check.
-        arguments["healthcheck"] = closing_connections(None)(healthcheck)
     try:
         here = coord.from_env(**arguments)
     except ConfigurationError as error:

@@ -237,6 +237,7 @@ assert len({id(default) for default, _ in used.values()}) == 3
 def test_a_failed_cleanup_does_not_fail_the_run(project):
     source = """
 def fail_to_close():
+    connections["default"].connection = None  # as Django does if the driver fails to close
     raise OSError("cannot close")
 
 @here.schedule("job", "@yearly", immediately=True)

@@ -1,0 +1,25 @@
+"""Under Django, each call of a callback gets new database connections, and a caller keeps its own."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+pytest.importorskip("django")
+
+PROGRAM = Path(__file__).parent / "programs" / "django_callbacks.py"
+
+
+def run(scenario, directory):
+    done = subprocess.run([sys.executable, PROGRAM, scenario], cwd=directory, capture_output=True, text=True)
+    assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.parametrize("callback", ["watch", "observation", "party", "future", "async_watch", "call", "update"])
+def test_a_broken_connection_does_not_reach_the_next_call(tmp_path, callback):
+    run(callback, tmp_path)
+
+
+def test_a_callback_on_the_callers_thread_leaves_its_transaction_open(tmp_path):
+    run("callers_transaction", tmp_path)

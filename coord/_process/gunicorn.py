@@ -63,6 +63,12 @@ def is_worker() -> bool:
     return _worker() is not None
 
 
+def is_live_asgi_worker() -> bool:
+    """Return whether this is a worker of the class `asgi` that has not been asked to stop."""
+    worker = _worker("alive")
+    return isinstance(worker, getattr(sys.modules.get("gunicorn.workers.gasgi"), "ASGIWorker", ())) and worker.alive
+
+
 def has_loaded() -> bool | None:
     """Return whether this worker has loaded the application, or None if that is unknown."""
     return getattr(_worker(), "booted", None)

@@ -96,6 +96,15 @@ def record_stuck(
     _store(caller, loop, work, failure, min(_WRITE_SECONDS, timeout), is_new=is_new)
 
 
+def record_blocked(
+    caller: Caller, loop: Loop, work: Work, leadership: Leadership, text: str, stack: str, *, is_new: bool
+) -> None:
+    """Record that the event loop of `work` does not run. Blocks briefly, and logs a write that fails."""
+    failure = _new_failure(caller, loop, leadership, text, stack, "", ran=0.0, retry=0.0)
+    # The work can recover within its term, so the record must not name that term.
+    _store(caller, loop, work, failure._replace(token=""), _WRITE_SECONDS, is_new=is_new)
+
+
 def _new_failure(
     caller: Caller, loop: Loop, leadership: Leadership, text: str, stack: str, item: str, *, ran: float, retry: float
 ) -> WorkFailure:

@@ -15,6 +15,8 @@ FAILURES = "coord/failures/"
 #: A group keeps this many records, each for this many seconds.
 RECORDS_MAX = 100
 KEEP_SECONDS = 86_400.0
+#: The start of the error that is recorded for work whose event loop is blocked.
+BLOCKED_LOOP = "The event loop has not run"
 _RETRIES_MAX = 10
 #: The limits of `WorkFailure.probation`. Failures that are further apart than the maximum are unrelated.
 _PROBATION_SECONDS_MIN = 15.0
@@ -27,7 +29,7 @@ class WorkFailure(NamedTuple):
     error: str
     traceback: str
     by: str
-    #: The fencing token of the failed term, in decimal.
+    #: The fencing token of the failed term, in decimal. The failure lasts at least as long as that term. May be "".
     token: str
     #: The shard's item, or "" for an election.
     item: str

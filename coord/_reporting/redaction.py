@@ -25,6 +25,7 @@ _OWN_REASON = re.compile(
     r"|interrupted: the worker died or lost the job's lock"
     r"|skipped, because its process stopped leading election .* as the run started"
     r"|terminated by coord"
+    r"|The event loop has not run for \S+ s"
     r"|The work did not stop within \S+ s after "
     r"(a transfer was requested|the leader resigned|the leadership was lost|the item was due to move)"
     r"(, so the process aborted)?"

@@ -76,6 +76,7 @@ def test_the_errors_that_earlier_releases_have_stored(stored, shown):
         "exit code 3",
         "terminated by coord",
         "skipped, because its process stopped leading election 'boss' as the run started",
+        "The event loop has not run for 30 s",
         "The work did not stop within 20 s after a transfer was requested",
         "The work did not stop within 20 s after the leader resigned",
         "The work did not stop within 20 s after the item was due to move",

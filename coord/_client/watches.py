@@ -43,6 +43,10 @@ class Watch:
     after `timeout` seconds without an event. It raises `Compacted` if a non-conflating watch falls too far behind, and
     `ClosedError` if the member was stopped. If the watch has a callback, do not iterate over it. Each event is passed
     to the callback on a callback thread.
+
+    After a `with` block, no call of the callback starts. The exit waits for a running call for up to `default_timeout`,
+    or without a limit if the term of the enclosing leader or shard function is ending. It does not wait inside that
+    callback, on an event loop, after KeyboardInterrupt or SystemExit, or for a callback that resigns or stops.
     """
 
     def __init__(
@@ -69,6 +73,7 @@ class Watch:
         #: After an error, the watch is over only when its callback has taken all events, and not immediately.
         self.drains = notify is not None
         self._on_close = on_close
+        self._on_exit: Callable[[object], None] = lambda error: None
         self._wait_for = wait_for
         #: The following fields need no lock, because only one thread adds changes, and each read step is atomic.
         self._bell = Bell()
@@ -100,8 +105,9 @@ class Watch:
     def __enter__(self) -> Watch:
         return self
 
-    def __exit__(self, *exception: object) -> None:
+    def __exit__(self, kind: object, error: object, trace: object) -> None:
         self.close()
+        self._on_exit(error)
 
     def close(self) -> None:
         """End the watch. Idempotent; never blocks."""
@@ -274,6 +280,11 @@ class Watch:
             with suppress(KeyError):
                 return self._latest.popitem(last=False)[1]
         return None
+
+
+def on_exit(watch: Watch, fn: Callable[[object], None]) -> None:
+    """Call `fn` after a `with` block has closed `watch`. It receives the block's exception, or None."""
+    watch._on_exit = fn
 
 
 def has_unread_changes(watch: Watch) -> bool:

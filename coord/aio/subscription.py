@@ -9,9 +9,10 @@ from concurrent.futures import Future
 from functools import partial
 from typing import Any, TypeVar
 
+from coord._features.callback_gate import CallbackGate, keeps_waiting
 from coord._features.config.retrying import Closable, Retry, check_known_outage, starts_retries
 from coord._logs.logs import Log
-from coord._platform.event_loops import outcome_of, running_event_loop, schedule_on_loop
+from coord._platform.event_loops import TaskWaiter, outcome_of, running_event_loop, schedule_on_loop
 from coord._platform.threads import copy_error
 from coord.aio.bridge import Bridge
 from coord.errors import CoordError
@@ -161,12 +162,17 @@ class Subscription:
     To wait until the subscription is open, await it or enter it with `async with`. Either form raises an error if the
     subscription cannot be opened. Exiting the `async with` block closes the subscription.
 
+    After that block, no call of the callback starts. The exit waits for a running call, even if the task was cancelled,
+    and does not cancel that call. It waits for up to `default_timeout`, or without a limit if the term of the enclosing
+    leader or shard function is ending. It does not wait inside that callback, or for a callback that resigns or stops.
+
     A subscription with a callback retries during an outage if it is created on an event loop, and is neither awaited
     nor entered. Outside an event loop, the call that creates it blocks and raises like the synchronous one.
     """
 
-    def __init__(self, feed: AsyncFeed[Any]) -> None:
+    def __init__(self, feed: AsyncFeed[Any], gate: CallbackGate | None = None) -> None:
         self._feed = feed
+        self._gate = gate or CallbackGate()
 
     @property
     def closed(self) -> bool:
@@ -197,5 +203,17 @@ class Subscription:
     async def _await_ready(self) -> None:
         await self._await_open()
 
-    async def __aexit__(self, *exception: object) -> None:
+    async def __aexit__(self, kind: object, error: object, trace: object) -> None:
         self.close()
+        gate, caller = self._gate, self._feed._bridge.caller
+        gate.shut()
+        if not isinstance(error, Exception | asyncio.CancelledError | None):
+            return  # for example, a coroutine that is being garbage-collected cannot await
+        while not gate.is_idle():
+            waiter = TaskWaiter()
+            gate.listeners.add(wake := partial(waiter.done, None))
+            try:
+                if not (gate.is_idle() or await waiter.wait(caller.default_timeout) or keeps_waiting(caller)):
+                    return
+            finally:
+                gate.listeners.discard(wake)

@@ -16,6 +16,7 @@ from typing import Any
 
 from coord._client import watches
 from coord._client.watches import Event
+from coord._features.callback_gate import CallbackGate
 from coord._features.calls.local_view import LocalView
 from coord._features.config.retrying import suggesting_retry
 from coord._features.config.watching import describe_watch
@@ -23,7 +24,7 @@ from coord._features.usage.callbacks import check_callable, is_async
 from coord._logs.logs import Log
 from coord._platform.event_loops import TaskWaiter
 from coord.aio.bridge import Bridge, HasBridge, bridge_of
-from coord.aio.callbacks import Call, Pump
+from coord.aio.callbacks import Call, Pump, guard
 from coord.aio.subscription import AsyncFeed, Subscription
 from coord.errors import ClosedError, CoordError
 
@@ -61,8 +62,9 @@ class Watch(Subscription):
         self.prefix = prefix
         self._caller = bridge_of(of).caller
         self._timeout = float("inf") if timeout is None else timeout
-        self._delivery = _Delivery(bridge_of(of), begin, callback, on_end)
-        super().__init__(self._delivery.feed)
+        gate = CallbackGate()
+        self._delivery = _Delivery(bridge_of(of), begin, None if callback is None else guard(gate, callback), on_end)
+        super().__init__(self._delivery.feed, gate)
         if callback is None:
             weakref.finalize(self, self._feed.close).atexit = False
         else:

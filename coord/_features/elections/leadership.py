@@ -24,6 +24,7 @@ from coord._client.view import GroupView, LeaderInfo
 from coord._consensus.machine import replies
 from coord._consensus.machine.commands import LOCK_VALUE_BYTES_MAX
 from coord._consensus.machine.values import decode_value, encode_value
+from coord._features.callback_gate import CallbackGate
 from coord._features.calls.caller import Caller, HasCaller
 from coord._features.locks.hold import Hold
 from coord._features.locks.hold_state import HoldState
@@ -224,6 +225,8 @@ class Observation:
 
     Without a callback, iterate over the observation. The iterator blocks until the next update, stops after `close`,
     and raises the error that stopped the member.
+
+    The end of a `with` block waits for a running callback, as for a `Watch`.
     """
 
     def __init__(
@@ -240,7 +243,9 @@ class Observation:
         """
         if callback is not None:
             check_sync(callback, "observe(callback=...)")
-        self._caller, self._lock, self._callback = caller, lock, callback
+        self._caller, self._lock = caller, lock
+        self._gate = CallbackGate()
+        self._callback = None if callback is None else self._gate.guard(callback)
         self._wait_for = loop.wait_for if caller is None else Iteration(caller).wait
         #: Called on the reader's thread before the iterator returns an update.
         self._on_read: Callable[[], None] = lambda: None
@@ -288,6 +293,8 @@ class Observation:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.close()
+        if self._caller is not None:
+            self._gate.leave(self._caller, error)
 
     def close(self) -> None:
         """End the observation. Idempotent; never blocks."""

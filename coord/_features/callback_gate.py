@@ -1,0 +1,122 @@
+"""Makes the callback of a watch or an observation end with the `with` block around it."""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from functools import wraps
+from typing import Any
+
+from coord._features.calls.caller import Caller
+from coord._features.running.consequences import LEADER
+from coord._features.running.enclosing import enclosing_works
+from coord._logs.logs import Log
+from coord._platform.threads import Bell, is_awaited, wait_for
+
+_log = Log("coord.config")
+
+
+class _Call:
+    def __init__(self, gate: CallbackGate) -> None:
+        self.gate = gate
+        self.pid = os.getpid()
+        self.thread = threading.get_ident()
+
+
+#: The call that the running code is part of. The tasks that a callback starts inherit it.
+_current: ContextVar[_Call | None] = ContextVar("coord.callback", default=None)
+
+
+class CallbackGate:
+    """Admits the calls of one callback until its block ends.
+
+    No lock is needed: a call adds itself and then checks the flag, and an exit sets it and then checks the calls.
+    """
+
+    def __init__(self) -> None:
+        self._is_shut = False
+        self._calls: set[_Call] = set()
+        #: Each is called on any thread when a call has ended.
+        self.listeners: set[Callable[[], None]] = set()
+
+    def guard(self, callback: Callable[..., Any]) -> Callable[..., Any]:
+        """Wrap a regular function, so that its calls pass this gate."""
+
+        @wraps(callback, updated=())
+        def guarded(*arguments: Any) -> Any:
+            with self.admitting() as is_admitted:
+                return callback(*arguments) if is_admitted else None
+
+        return guarded
+
+    @contextmanager
+    def admitting(self) -> Iterator[bool]:
+        """Surround one call. Yields whether the call may start."""
+        call, outer = _Call(self), _current.get()
+        try:
+            self._calls.add(call)
+            _current.set(call)
+            yield not self._is_shut
+        finally:
+            _current.set(outer)  # `reset` would fail if the garbage collector ends a coroutine
+            self.dismiss(call)
+
+    def dismiss(self, call: _Call) -> None:
+        self._calls.discard(call)
+        for listener in self.listeners.copy():
+            listener()
+
+    def shut(self) -> None:
+        self._is_shut = True
+
+    def is_idle(self) -> bool:
+        """Return whether no call is running, apart from the caller's own and those of a parent process."""
+        return all(call is _current.get() or call.pid != os.getpid() for call in self._calls.copy())
+
+    def leave(self, caller: Caller, error: object) -> None:
+        """Implement the exit of a `with` block, which `error` has ended unless it is None."""
+        self.shut()
+        if self.is_idle() or not isinstance(error, Exception | None) or self._may_need_this_thread():
+            return
+        bell = Bell()
+        try:
+            self.listeners.add(bell.ring)
+            while not wait_for(bell, self.is_idle, caller.default_timeout) and keeps_waiting(caller):
+                pass
+        finally:
+            self.listeners.discard(bell.ring)
+
+    def _may_need_this_thread(self) -> bool:
+        if is_awaited() or any(call.thread == threading.get_ident() for call in self._calls.copy()):
+            return True
+        try:
+            sys.modules["asyncio"].get_running_loop()  # `import coord` must not import asyncio
+        except KeyError, RuntimeError:
+            return False
+        return True
+
+
+def keeps_waiting(caller: Caller) -> bool:
+    """Return whether an exit that has waited for `default_timeout` must continue to wait. If not, log a warning.
+
+    The callback may need something that the code around the block holds, so the wait has a limit. The end of a term has
+    none, because the successor would work beside the callback. `stop_timeout` applies there instead.
+    """
+    if any(work.kind is LEADER and (hold := work.hold) and hold.stopping.peek() for work in enclosing_works()):
+        return True
+    _log.warning(
+        "The callback of a watch or an observation is still running %g s after its `with` block ended, so the program "
+        "continues beside it. Add timeouts to the callback's blocking calls, or call `close` instead of using `with`.",
+        caller.default_timeout,
+    )
+    return False
+
+
+def exempt_this_callback() -> None:
+    """Let its block end without the calling callback, which is about to wait for work that may contain that block."""
+    if (call := _current.get()) is not None:
+        call.gate.dismiss(call)

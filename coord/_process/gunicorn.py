@@ -66,7 +66,8 @@ def is_worker() -> bool:
 def is_live_asgi_worker() -> bool:
     """Return whether this is a worker of the class `asgi` that has not been asked to stop."""
     worker = _worker("alive")
-    return isinstance(worker, getattr(sys.modules.get("gunicorn.workers.gasgi"), "ASGIWorker", ())) and worker.alive
+    is_asgi = isinstance(worker, getattr(sys.modules.get("gunicorn.workers.gasgi"), "ASGIWorker", ()))
+    return is_asgi and bool(worker.alive)
 
 
 def has_loaded() -> bool | None:

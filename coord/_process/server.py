@@ -38,6 +38,11 @@ def handles_requests() -> bool:
     return uwsgi.handles_requests() or gunicorn.is_worker()
 
 
+def serves_after_cancelled_startup() -> bool:
+    """Return whether this worker would accept requests after it has cancelled the startup of a lifespan."""
+    return gunicorn.is_live_asgi_worker()
+
+
 def guard_boot() -> None:
     """If this worker is loading the application, make an uncaught temporary error of coord's end only this worker."""
     gunicorn.guard_boot()

@@ -15,6 +15,7 @@ from typing import Any, Protocol, TypeVar
 from coord._client.conditions import RESPONSE_SECONDS
 from coord._client.loop import Loop
 from coord._durations import in_seconds, remainder
+from coord._features.callback_gate import exempt_this_callback
 from coord._features.calls.caller import Caller, CallerVar, caller_of
 from coord._features.calls.steps import Steps
 from coord._features.coordinator import Coordinator
@@ -178,6 +179,7 @@ class Bridge:
         hook's thread, so that the synchronous code does not wait for the calling hook.
         """
         self.callbacks.bind()
+        exempt_this_callback()
         return outcome_of(spawn(partial(function, *arguments), hook_thread()))
 
     async def wait(self, function: Callable[[], T], undo: Callable[[], object] | None = None) -> T:

@@ -16,11 +16,12 @@ from typing import Any, NamedTuple, Protocol, cast
 
 from coord._client.loop import Loop
 from coord._client.view import GroupView
-from coord._client.watches import Event, Watch, has_unread_changes
+from coord._client.watches import Event, Watch, has_unread_changes, on_exit
 from coord._consensus.machine import commands
 from coord._consensus.machine.records import KeyChange
 from coord._consensus.machine.values import decode_value
 from coord._durations import in_seconds
+from coord._features.callback_gate import CallbackGate
 from coord._features.calls.caller import Caller
 from coord._features.calls.config_writes import check_max_age
 from coord._features.config import reads
@@ -350,8 +351,10 @@ def watch_keys(
 ) -> Watch:
     """Implement `ConfigMap.watch`."""
     prefix = options.prefix
+    gate = CallbackGate()
     if callback is not None:
         check_sync(callback, "watch(callback=...)")
+        callback = gate.guard(callback)
     if on_end is not None:
         check_sync(on_end, "watch(on_end=...)")
         if prefix:
@@ -364,6 +367,8 @@ def watch_keys(
         watch = source.open(options)
     else:
         source, watch = _open(caller, options, callback, lambda new: None if callback is None else new.deliver_soon)
+    if callback is not None:
+        on_exit(watch, partial(gate.leave, caller))
     if on_end is not None:
         pending = [on_end]
 

@@ -131,6 +131,15 @@ CALLS = [
     Call("Shards.owners", lambda s, **t: s.here.shards(s.name, count=1).owners(**t)),
     Call("Shards.close", lambda s: s.shards.close(), after=Scene.own_shard),
 
+    Call("Coordinator.stop (a yielding on_leader function)",
+         lambda s, **t: s.end_term(s.other.stop, **t), after=Scene.yield_on_leader, is_true=True),
+    Call("Election.resign (a yielding function)",
+         lambda s: s.end_term(s.candidate.resign), after=Scene.yield_on_elected, is_true=True),
+    Call("Election.close (a yielding function)",
+         lambda s: s.end_term(s.candidate.close), after=Scene.yield_on_elected, is_true=True),
+    Call("Shards.close (a yielding function)",
+         lambda s: s.end_term(s.shards.close), after=Scene.yield_on_assigned, is_true=True),
+
     Call("Job.__call__", lambda s, **t: s.once(**t)(), is_true=True),
     Call("Job.run", lambda s, **t: s.once(on_busy="wait", **t).run().outcome == "ran", is_true=True),
     Call("Job.trigger", lambda s, **t: s.schedule.trigger(again=True, **t)),

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import os
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from datetime import timedelta
 from functools import cached_property
 
 import coord
+from real.conformance.blocking import Blocking
 from real.conformance.memory_database import Connection, Store
 from support.waiting import MAX_WAIT, until
+from support.yielding import yielding
 
 #: A timeout that no call reaches on a busy machine.
 LONG = MAX_WAIT
@@ -144,6 +147,43 @@ class Scene:
         self.shards = self.here.shards(self.name, count=1)
         self.later(self.shards.close)
         self.shards.on_assigned(lambda shard: shard.stopping.wait())
+
+    # -- functions that yield
+
+    def _start_yielding(self, declare, end):
+        """Pass a yielding function to `declare`, and wait for its term. `end` must run its cleanup."""
+        started = threading.Event()
+        self.open_terms = terms = []
+
+        def start():
+            terms.append(None)
+            started.set()
+            return stop
+
+        def stop():
+            self.inside()
+            terms.pop()
+
+        self.later(lambda: until(lambda: not terms, "the code after yield", LONG))
+        self.later(end)
+        declare(yielding(start, is_async=isinstance(self.here, Blocking)))
+        assert started.wait(LONG), "the term has not started"
+
+    def yield_on_leader(self):
+        self.start_another()
+        self._start_yielding(self.other.on_leader, self.other.stop)
+
+    def yield_on_elected(self):
+        self.candidate = election = self.here.election(self.name, stop_timeout=TTL)
+        self._start_yielding(lambda function: (election.on_elected(function), election.volunteer()), election.close)
+
+    def yield_on_assigned(self):
+        self.shards = self.here.shards(self.name, count=1, stop_timeout=TTL)
+        self._start_yielding(self.shards.on_assigned, self.shards.close)
+
+    def end_term(self, end, **timeout):
+        """Call `end`, and return whether it has succeeded, and has waited for the code after `yield`."""
+        return end(**timeout) is not False and not self.open_terms
 
     # -- jobs
 

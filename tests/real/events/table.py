@@ -93,7 +93,7 @@ EXEMPTIONS = [
     Exempt(
         "default",
         "A stop succeeds without the group, and its session then expires.",
-        ["Coordinator.stop"],
+        ["Coordinator.stop", "Coordinator.stop (a yielding on_leader function)"],
     ),
     Exempt("default", "An iteration has no default timeout.", ["Watch.__next__", "Observation.__next__"]),
 ]

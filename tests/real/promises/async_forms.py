@@ -5,7 +5,7 @@ from contextlib import AsyncExitStack, suppress
 from datetime import UTC, datetime
 
 from real.promises.journal import OLD
-from real.promises.sync_forms import KEY, ONCE, RETRY_SECONDS, SCHEDULE, locks_of
+from real.promises.sync_forms import KEY, ONCE, RETRY_SECONDS, SCHEDULE, locks_of, yielding_hook
 
 
 def _function(worker, kind):
@@ -84,6 +84,13 @@ async def leader_with_thread(worker, kind):
     return True
 
 
+async def yielding_leader(worker, kind):
+    election = worker.aio.election(kind.name)
+    election.on_elected(yielding_hook(worker, kind, is_async=True))
+    election.volunteer()
+    return True
+
+
 async def lead(worker, kind):
     async with worker.aio.election(kind.name).lead():
         await worker.new_work(kind).run_until_cancelled()
@@ -99,4 +106,9 @@ async def leader_only(worker, kind):
 
 async def shard(worker, kind):
     worker.aio.shards(kind.name, count=1).on_assigned(_hook(worker, kind))
+    return True
+
+
+async def yielding_shard(worker, kind):
+    worker.aio.shards(kind.name, count=1).on_assigned(yielding_hook(worker, kind, is_async=True))
     return True

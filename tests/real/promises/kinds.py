@@ -66,6 +66,7 @@ _ELECTIONS = [
     Kind(signals.LEADER_LOOP, sync_forms.leader_loop),
     Kind("on-elected", sync_forms.on_elected, signals.stopping_wait),
     Kind("on-revoked", sync_forms.on_revoked),
+    Kind("yield", sync_forms.yielding_leader),
     Kind("on-jeopardy", sync_forms.on_jeopardy),
     Kind("lead", sync_forms.lead, signals.stopping),
     Kind("lead-lost", sync_forms.lead, signals.lost),
@@ -73,6 +74,7 @@ _ELECTIONS = [
     Kind("leader-only", sync_forms.leader_only, signals.stopping),
     Kind("leader", async_forms.on_leader),  # `on_leader` always uses the election of this name
     Kind("async-thread", async_forms.leader_with_thread),
+    Kind("async-yield", async_forms.yielding_leader),
     Kind("async-lead", async_forms.lead),
     Kind("async-run", async_forms.run),
     Kind("async-leader-only", async_forms.leader_only),
@@ -80,7 +82,9 @@ _ELECTIONS = [
 ]
 _SHARDS = [
     Kind("shard", sync_forms.shard, signals.stopping),
+    Kind("shard-yield", sync_forms.yielding_shard),
     Kind("async-shard", async_forms.shard),
+    Kind("async-shard-yield", async_forms.yielding_shard),
 ]
 _PRESENCE = [
     Kind("ephemeral-key", sync_forms.ephemeral_key, signals.session_change),

@@ -10,6 +10,7 @@ from datetime import UTC, datetime
 
 from real.promises.journal import NEW, OLD
 from real.promises.work import POLL_SECONDS
+from support.yielding import start_thread, yielding
 
 KEY = "period"
 RETRY_SECONDS = 0.5
@@ -126,6 +127,17 @@ def on_revoked(worker, kind):
     return True
 
 
+def yielding_hook(worker, kind, *, is_async):
+    return yielding(lambda: start_thread(worker.new_work(kind).run_until), is_async=is_async)
+
+
+def yielding_leader(worker, kind):
+    election = worker.here.election(kind.name)
+    election.on_elected(yielding_hook(worker, kind, is_async=False))
+    election.volunteer()
+    return True
+
+
 def on_jeopardy(worker, kind):
     election = worker.here.election(kind.name)
     warned = threading.Event()
@@ -158,6 +170,11 @@ def leader_only(worker, kind):
 
 def shard(worker, kind):
     worker.here.shards(kind.name, count=1).on_assigned(lambda shard: worker.work(kind, shard))
+    return True
+
+
+def yielding_shard(worker, kind):
+    worker.here.shards(kind.name, count=1).on_assigned(yielding_hook(worker, kind, is_async=False))
     return True
 
 

@@ -13,7 +13,7 @@ from coord._features.calls.caller import caller_of
 from coord._features.elections.transfers.listing import list_elections
 from coord._features.elections.transfers.operation import transfer
 from coord._features.jobs.store import CoordinatorStore
-from real.conformance.holds import election_lock, in_thread
+from real.conformance.holds import catch_up, in_thread
 from support.shard_workers import short_delays  # noqa: F401
 from support.slow import slow
 from support.waiting import MAX_WAIT, until
@@ -83,10 +83,13 @@ def hand_over(here, other, entry, form, name, ending):
     handle = declare(here, form, name, steps.function)
     steps.expect("started")
     lock = f"shard:{name}/0" if form == "on_assigned" else f"election:{handle.name}"
-    describe = partial(caller_of(other).view.lock, lock)
+
+    def queue():
+        return caller_of(catch_up(other)).view.lock(lock).queue
+
     if form != "on_assigned":
         successor = declare(other, "on_elected", handle.name, steps.successor)
-        until(lambda: election_lock(other, handle.name).queue, "the successor to be queued")
+        until(queue, "the successor to be queued")
         assert handle.is_leader
     assert steps.are_over(), "the cleanup has started during the term"
 
@@ -98,9 +101,9 @@ def hand_over(here, other, entry, form, name, ending):
         steps.expect("stopping")
         if form == "on_assigned":  # any earlier, and the item might have moved by itself
             successor = declare(other, form, name, steps.successor)
-        until(lambda: describe().queue, "the successor to be queued")
+        until(queue, "the successor to be queued")
         other.config.put("other", 1)  # leaves time for a wrong release
-        assert describe().queue and steps.are_over() and not ended.done()
+        assert queue() and steps.are_over() and not ended.done()
     finally:
         steps.may_end.set()
     steps.expect("stopped", "successor")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import os
+import signal
 from unittest import mock
 
 from real.campaigns.terms import checker, worker
@@ -73,7 +74,7 @@ class Campaign:
 
     def stop(self):
         host, program = self._victim()
-        assert program.terminate() == 0, program
+        assert program.terminate() in (0, -signal.SIGTERM), program  # `wait` passes the signal on after the stop
         assert not [term for term in self.terms() if term.pid == program.pid and term.is_open], "no cleanup at a stop"
         self._start(host)
 

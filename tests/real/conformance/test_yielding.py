@@ -149,6 +149,7 @@ def test_a_loss_runs_the_cleanup_before_the_next_term_starts(here, entry, name, 
     assert steps.are_over()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("form", NAMED_FORMS)
 def test_the_function_gets_its_leadership_which_is_still_held_after_yield(here, entry, name, form):
     states = SimpleQueue()
@@ -172,6 +173,7 @@ def test_the_function_gets_its_leadership_which_is_still_held_after_yield(here, 
     assert states.get_nowait() == (True, True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("form", NAMED_FORMS)
 def test_a_failed_cleanup_is_logged_and_releases_the_lock(here, other, entry, name, form, caplog):
     steps = Steps(entry)

@@ -19,6 +19,7 @@ from coord._features.locks.hold_state import state_of
 from coord._features.usage.callbacks import implementation, is_async, name_of
 from coord._features.usage.decorator_order import wraps_generator
 from coord._features.work import AsyncHook
+from coord._platform.callback_scope import call_in_scope, callback_scope
 
 #: Receives the rest of a function as a hook, and calls that hook when the term ends.
 Suspend = Callable[[Callable[[Leadership], None]], None]
@@ -85,7 +86,8 @@ def resumed_at_end(
 
 def _run(steps: Generator[object], leadership: Leadership, name: str, suspend: Suspend) -> None:
     # A `with` block around `yield` must end in the context in which it started, even in a later call.
-    advance = partial(copy_context().run, next, steps, _ENDED)
+    # Each step has its own scope, because a database connection may not survive the wait between them.
+    advance = partial(copy_context().run, call_in_scope, next, steps, _ENDED)
 
     def finish(leadership: Leadership) -> None:
         with closing(steps):
@@ -104,8 +106,9 @@ async def _run_async(steps: AsyncGenerator[object], leadership: Leadership, name
     """Run `steps`. The cancellation at the end of the term resumes the generator, and is not raised in it."""
     asyncio: Any = sys.modules["asyncio"]  # importing it would slow the start of every synchronous program
     async with aclosing(steps):
-        if await anext(steps, _ENDED) is _ENDED:
-            return
+        with callback_scope():
+            if await anext(steps, _ENDED) is _ENDED:
+                return
         try:
             task = asyncio.current_task()
             if task is not None and task.cancelling() and leadership.stopping.is_set():

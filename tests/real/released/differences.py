@@ -17,6 +17,11 @@ class Difference(NamedTuple):
 
 
 DIFFERENCES: dict[str, Difference] = {
+    "leader_function_without_parameter": Difference(
+        "Its work would continue beside the next leader's.",
+        {"exit_code": 1, "traceback": True},
+        "cannot learn that its term has ended",
+    ),
     "mistake_config_habits": Difference(
         "A direct write in an empty transaction was not part of that transaction.",
         {"exit_code": 1, "traceback": True, "warnings": ["coord.usage WARNING"]},

@@ -96,16 +96,37 @@ def _is_exempt(function: Any, loop: asyncio.AbstractEventLoop) -> bool:
     return function is socket.getaddrinfo or function is socket.getnameinfo
 
 
-def _waiters(future: asyncio.Future[Any]) -> set[object]:
-    """Return the tasks that await `future`, directly or through other tasks."""
+def _waiters(future: asyncio.Future[Any]) -> dict[object, list[asyncio.Future[Any]]]:
+    """Return the tasks that await `future`, each with the futures on the way that it awaits directly."""
     try:
         graph = asyncio.capture_call_graph(future, limit=0)
     except RecursionError:  # asyncio does not detect tasks that await each other
-        return set()
-    graphs = [] if graph is None else list(graph.awaited_by)
+        return {}
+    waiters: dict[object, list[asyncio.Future[Any]]] = {}
+    graphs = [] if graph is None else [graph]
     for graph in graphs:
         graphs += graph.awaited_by
-    return {graph.future for graph in graphs}
+        for waiter in graph.awaited_by:
+            waiters.setdefault(waiter.future, []).append(graph.future)
+    return waiters
+
+
+def _has_stopped_waiting(task: object, futures: list[asyncio.Future[Any]]) -> bool:
+    """Return whether `task`, whose work is ending with an exception, no longer awaits one of `futures`.
+
+    The exception has ended every real wait. A link that remains in the call graph leads to a background task: that of
+    a task group around the work, or of a `gather` or `shield` whose result was never awaited.
+    """
+    return any(future not in _waiters(future).get(task, ()) for future in futures)
+
+
+def _is_in_as_completed(task: Any) -> bool:
+    """Return whether `task` is waiting in `as_completed`, the only real wait whose links outlast an exception."""
+    graph = asyncio.capture_call_graph(task)
+    iterator: type = type(asyncio.as_completed(()))
+    return graph is not None and any(
+        entry.frame.f_code.co_qualname.startswith(f"{iterator.__qualname__}.") for entry in graph.call_stack
+    )
 
 
 class _Tracked(partial[Any]):
@@ -151,10 +172,11 @@ class _Outcome(asyncio.Future[Any]):
         if self.done():
             return True
         call, waiters = self._call, _waiters(self)
-        awaiting = [owner for owner in call.owners if owner.task is not None and owner.task() in waiters]
-        for owner in awaiting:
-            owner.awaited_calls[call] = None
-        self._awaiting.update(awaiting)
+        for owner in call.owners:
+            if owner.task is not None and (futures := waiters.get(task := owner.task())):
+                is_certain = task is not current_task() and _is_in_as_completed(task)
+                owner.awaited_calls[call] = None if is_certain else partial(_has_stopped_waiting, task, futures)
+                self._awaiting.add(owner)
         return self._awaiting.issuperset(call.owners)
 
     def cancel(self, msg: Any = None) -> bool:

@@ -67,7 +67,8 @@ class LeftCalls:
         #: The calls that are still running. Iterate over a copy.
         self.calls: dict[ExecutorCall, None] = {}
         #: The unfinished calls that `task` has awaited, directly or through other tasks. Iterate over a copy.
-        self.awaited_calls: dict[ExecutorCall, None] = {}
+        #: A call that may belong to a background task has a function, which returns at the end whether it was awaited.
+        self.awaited_calls: dict[ExecutorCall, Callable[[], bool] | None] = {}
         self._at_end: list[Callable[[], object]] = []
 
     def add(self, call: ExecutorCall) -> None:
@@ -83,8 +84,8 @@ class LeftCalls:
 
         A queued call counts too. Another task may still await it, so it will run.
         """
-        for call in self.awaited_calls.copy():
-            if self in call.owners:
+        for call, was_awaited in self.awaited_calls.copy().items():
+            if self in call.owners and (was_awaited is None or was_awaited()):
                 self.add(call)
 
     def take_over(self, other: LeftCalls) -> None:

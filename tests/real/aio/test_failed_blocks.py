@@ -242,6 +242,40 @@ def test_background_work_keeps_no_lock(how, factory):
     run(main())
 
 
+@pytest.mark.parametrize("factory", [None, asyncio.eager_task_factory], ids=["lazy", "eager"])
+@pytest.mark.parametrize("how", ["group around the block", "group of another task", "gather", "shield"])
+def test_background_work_that_the_call_graph_links_to_a_task_keeps_no_lock(how, factory):
+    async def request(here, step, group):
+        with suppress(ConnectionError):
+            async with here.lock("mail"):
+                launch = getattr(asyncio, how, group.create_task)
+                call = launch(asyncio.to_thread(step))
+                await fail(step)
+        is_locked = await here.lock("mail").locked()
+        step.may_end.set()
+        await call
+        assert not is_locked
+
+    async def main():
+        async with stepping() as (here, step), asyncio.TaskGroup() as group:
+            asyncio.get_running_loop().set_task_factory(factory)
+            work = request(here, step, group)
+            await (asyncio.create_task(work) if how == "group of another task" else work)
+
+    run(main())
+
+
+def test_a_task_of_an_outer_group_keeps_the_lock_if_the_block_awaits_it():
+    async def main():
+        async with stepping() as (here, step), asyncio.TaskGroup() as group:
+            with suppress(ConnectionError):
+                async with here.lock("mail"):
+                    await asyncio.gather(group.create_task(asyncio.to_thread(step)), fail(step))
+            await assert_kept_for(step, here, "mail")
+
+    run(main())
+
+
 def test_a_block_that_ends_normally_keeps_no_lock_for_a_call_that_it_stopped_awaiting():
     async def main():
         async with stepping() as (here, step):

@@ -40,6 +40,9 @@ class _CallContext(NamedTuple):
 class Scope:
     """The stack frame, thread and context in which a `with` block was entered."""
 
+    #: The block is in a `@contextmanager`, and `is_in_statement` applies to it.
+    is_wrapped_by_statement = False
+
     def __init__(self, caller: FrameType) -> None:
         """Record the scope. `caller` is the frame that called `__enter__`."""
         self._caller = caller
@@ -58,6 +61,7 @@ class Scope:
         self.may_be_dropped = in_generator
         if self.is_wrapped and self._callers is not None:
             self.may_be_dropped = len(self._callers.generators) > 1  # the first is the context manager itself
+            self.is_wrapped_by_statement = is_in_statement(frame)
         #: The block may continue on another thread.
         self.can_move = self._callers is not None or frame.f_code.co_flags & _RESUMABLE != 0
         _add_to_context(self)
@@ -139,6 +143,20 @@ def statement_frame(frame: FrameType) -> FrameType:
     while frame.f_code.co_name in _DELEGATING and frame.f_back and exit_stack_of(frame) is None:
         frame = frame.f_back
     return frame
+
+
+def is_in_statement(frame: FrameType) -> bool:
+    """Return whether the block that `frame` is entering ends with a statement of a function or coroutine.
+
+    Look through context managers. An exit stack or a generator can be passed on, and end its blocks anywhere.
+    """
+    while exit_stack_of(frame := statement_frame(frame)) is None:
+        if not frame.f_code.co_flags & (CO_GENERATOR | CO_ASYNC_GENERATOR):
+            return True
+        if frame.f_back is None or _module(frame.f_back) != "contextlib":
+            break
+        frame = frame.f_back
+    return False
 
 
 def _add_to_context(scope: Scope) -> None:

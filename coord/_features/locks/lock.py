@@ -764,7 +764,7 @@ def check_not_nested(lock: Lock) -> None:
         return
     if lock._reentrant and reentry.of_owner(lock._caller, lock.name) is not None:
         return
-    of_task = [block for block in in_tasks.enclosing() if not block.is_in_exit_stack] if in_tasks else []
+    of_task = [block for block in in_tasks.enclosing() if block.ends_in_this_task()] if in_tasks else []
     count = sum(not (lock.shared and block.hold.shared) for block in of_task)
     rivals = [block for block in lock._active_blocks() if block.hold and not (lock.shared and _is_shared(block))]
     if count + len(rivals) >= lock.permits and count + sum(map(_encloses_caller, rivals)) >= lock.permits:
@@ -781,7 +781,7 @@ def waits_for_itself(name: str) -> AlreadyHeld:
 def _encloses_caller(block: blocks.LockBlock) -> bool:
     # A child task inherits the context of a `@contextmanager`'s block, which can end without that task.
     scope = block.scope
-    return scope.is_current() if scope.is_wrapped and running_event_loop() is None else scope.is_on_stack()
+    return scope.is_current() if scope.is_wrapped_by_statement and running_event_loop() is None else scope.is_on_stack()
 
 
 def _is_shared(block: blocks.LockBlock) -> bool:

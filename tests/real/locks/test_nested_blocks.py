@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack, ExitStack, contextmanager
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
 from contextvars import copy_context
 
 import pytest
@@ -30,12 +30,30 @@ def wrapped(lock):
         yield
 
 
+@asynccontextmanager
+async def wrapped_async(lock):
+    async with lock:
+        yield
+
+
 def wait_for_request(coordinator):
     until(lambda: coordinator.lock("a").describe().waiting, "the request")
 
 
 def test_a_context_manager_encloses_its_block(alone):
     with wrapped(alone.lock("a")), pytest.raises(coord.AlreadyHeld), alone.lock("a", timeout=MAX_WAIT):
+        pytest.fail("the block ran")
+
+
+def test_nested_context_managers_enclose_their_block(here):
+    async def main():
+        async with wrapped_async(wrapped_async(here.lock("a"))):
+            with pytest.raises(coord.AlreadyHeld):
+                async with here.lock("a", timeout=MAX_WAIT):
+                    pytest.fail("the block ran")
+
+    asyncio.run(main())
+    with wrapped(wrapped(here.sync.lock("a"))), pytest.raises(coord.AlreadyHeld), here.sync.lock("a", timeout=MAX_WAIT):
         pytest.fail("the block ran")
 
 
@@ -51,23 +69,53 @@ def test_sync_and_async_blocks_of_one_task_enclose_each_other(here):
     asyncio.run(main())
 
 
-def test_a_timed_block_waits_for_a_stack_that_another_thread_closes(alone):
+def test_a_timed_block_waits_for_a_generator_that_another_thread_closes(alone):
+    def rows():
+        with wrapped(alone.lock("a")):
+            yield
+
+    next(generator := rows())
+    closing = in_thread(lambda: (wait_for_request(alone), generator.close()))
+    with alone.lock("a", timeout=MAX_WAIT) as hold:
+        assert hold.held()
+    closing.result(MAX_WAIT)
+
+
+@pytest.mark.parametrize("wrap", [wrapped, lambda lock: lock])
+def test_a_timed_block_waits_for_a_stack_that_another_thread_closes(alone, wrap):
     stack = ExitStack()
-    stack.enter_context(alone.lock("a"))
+    stack.enter_context(wrap(alone.lock("a")))
     closing = in_thread(lambda: (wait_for_request(alone), stack.close()))
     with alone.lock("a", timeout=MAX_WAIT) as hold:
         assert hold.held()
     closing.result(MAX_WAIT)
 
 
-def test_a_timed_block_waits_for_a_stack_that_another_task_closes(here):
+def test_an_eager_task_waits_for_the_block_of_the_generator_that_started_it(here):
+    async def child():
+        async with here.lock("a", timeout=MAX_WAIT) as hold:
+            return hold.held()
+
+    async def tasks():
+        async with here.lock("a"):
+            yield asyncio.create_task(child(), eager_start=True)
+
+    async def main():
+        [task] = [task async for task in tasks()]
+        assert await task
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("wrap", [wrapped_async, lambda lock: lock])
+def test_a_timed_block_waits_for_a_stack_that_another_task_closes(here, wrap):
     async def close(stack):
         await asyncio.to_thread(wait_for_request, here.sync)
         await stack.aclose()
 
     async def main():
         stack = AsyncExitStack()
-        await stack.enter_async_context(here.lock("a"))
+        await stack.enter_async_context(wrap(here.lock("a")))
         closing = asyncio.create_task(close(stack))
         async with here.lock("a", timeout=MAX_WAIT) as hold:
             assert hold.held()

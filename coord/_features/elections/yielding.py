@@ -9,7 +9,6 @@ import sys
 from collections.abc import AsyncGenerator, Callable, Generator
 from contextlib import aclosing, asynccontextmanager, closing, contextmanager
 from contextvars import copy_context
-from functools import partial
 from inspect import isasyncgenfunction, isawaitable
 from typing import Any
 
@@ -17,7 +16,6 @@ from coord._features.callables import ignoring_arguments
 from coord._features.elections.leadership import Leadership
 from coord._features.locks.hold_state import state_of
 from coord._features.usage.callbacks import implementation, is_async, name_of
-from coord._features.usage.decorator_order import wraps_generator
 from coord._features.work import AsyncHook
 from coord._platform.callback_scope import call_in_scope, callback_scope
 
@@ -41,11 +39,6 @@ async def _inside_async(manager: Any) -> AsyncGenerator[None]:
 #: may return one by chance, and `Popen.__exit__` would wait forever.
 _MANAGER: Any = type(contextmanager(_inside)(None))
 _ASYNC_MANAGER: Any = type(asynccontextmanager(_inside_async)(None))
-
-
-def may_yield(function: Callable[..., object]) -> bool:
-    """Return whether `function` is a generator function, or visibly wraps one."""
-    return wraps_generator(function) or wraps_generator(implementation(function))
 
 
 def resumed_at_end(
@@ -87,7 +80,10 @@ def resumed_at_end(
 def _run(steps: Generator[object], leadership: Leadership, name: str, suspend: Suspend) -> None:
     # A `with` block around `yield` must end in the context in which it started, even in a later call.
     # Each step has its own scope, because a database connection may not survive the wait between them.
-    advance = partial(copy_context().run, call_in_scope, next, steps, _ENDED)
+    context = copy_context()
+
+    def advance() -> object:
+        return context.run(call_in_scope, next, steps, _ENDED)
 
     def finish(leadership: Leadership) -> None:
         with closing(steps):

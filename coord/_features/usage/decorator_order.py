@@ -10,7 +10,7 @@ from inspect import isasyncgenfunction, isbuiltin, isclass, isgeneratorfunction
 from typing import Any
 from weakref import WeakValueDictionary
 
-from coord._features.usage.callbacks import name_of
+from coord._features.usage.callbacks import implementation, is_async, name_of
 from coord._platform.modules import imported
 
 #: By id, because a callable object may be unhashable. Each lookup of a method creates another object, so a method can
@@ -67,6 +67,12 @@ def _wrong_order(fn: Any) -> TypeError:
 
 def wraps_generator(fn: object) -> bool:
     return any(isgeneratorfunction(layer) or isasyncgenfunction(layer) for layer in _layers(fn))
+
+
+def may_suspend(fn: Any) -> bool:
+    """Return whether `fn` is a coroutine or generator function, or visibly wraps one."""
+    layers = [*_layers(fn), *_layers(implementation(fn))]
+    return any(is_async(layer) or wraps_generator(layer) for layer in layers)
 
 
 def refuse_context_manager(result: object, function: str) -> None:

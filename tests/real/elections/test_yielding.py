@@ -5,7 +5,7 @@ import queue
 import re
 import threading
 from contextlib import asynccontextmanager, contextmanager, suppress
-from functools import partial
+from functools import partial, wraps
 
 import pytest
 
@@ -171,6 +171,21 @@ def test_a_function_that_cannot_learn_of_the_end_is_refused(node, api):
     with refused():
         after.on_elected(start)
     assert node.election("before").leader() is None
+
+
+@pytest.mark.parametrize("outer", [lambda function: function, partial], ids=["plain", "partial"])
+def test_an_async_function_below_a_regular_decorator_is_accepted(node, outer):
+    async def main(here):
+        started = asyncio.Event()
+
+        async def consume():
+            started.set()
+            await asyncio.Future()
+
+        here.on_leader(outer(wraps(consume)(lambda *arguments, **keywords: consume(*arguments, **keywords))))
+        await started.wait()
+
+    run(node, main)
 
 
 def test_an_async_function_that_returns_is_reported(node, caplog):

@@ -42,6 +42,8 @@ class CallbackGate:
         self._calls: set[_Call] = set()
         #: Each is called on any thread when a call has ended.
         self.listeners: set[Callable[[], None]] = set()
+        #: Each cancels a running async call, from any thread.
+        self.cancellers: set[Callable[[], None]] = set()
 
     def guard(self, callback: Callable[..., Any]) -> Callable[..., Any]:
         """Wrap a regular function, so that its calls pass this gate."""

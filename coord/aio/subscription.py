@@ -162,9 +162,10 @@ class Subscription:
     To wait until the subscription is open, await it or enter it with `async with`. Either form raises an error if the
     subscription cannot be opened. Exiting the `async with` block closes the subscription.
 
-    After that block, no call of the callback starts. The exit waits for a running call, even if the task was cancelled,
-    and does not cancel that call. It waits for up to `default_timeout`, or without a limit if the term of the enclosing
-    leader or shard function is ending. It does not wait inside that callback, or for a callback that resigns or stops.
+    After that block, no call of the callback starts. The exit waits for a running call, even if the task was cancelled.
+    It waits for up to `default_timeout`, or without a limit if the term of the enclosing leader or shard function is
+    ending. If that end has cancelled the block, an async call is cancelled too after `default_timeout`, and logged as
+    failed. The exit does not wait inside that callback, or for a callback that resigns or stops.
 
     A subscription with a callback retries during an outage if it is created on an event loop, and is neither awaited
     nor entered. Outside an event loop, the call that creates it blocks and raises like the synchronous one.
@@ -213,7 +214,13 @@ class Subscription:
             waiter = TaskWaiter()
             gate.listeners.add(wake := partial(waiter.done, None))
             try:
-                if not (gate.is_idle() or await waiter.wait(caller.default_timeout) or keeps_waiting(caller)):
+                if gate.is_idle() or await waiter.wait(caller.default_timeout):
+                    continue
+                if not keeps_waiting(caller):
                     return
+                if isinstance(error, asyncio.CancelledError):
+                    # The callback may be waiting for the cancelled block, so the term would never end.
+                    for cancel in gate.cancellers.copy():
+                        cancel()
             finally:
                 gate.listeners.discard(wake)

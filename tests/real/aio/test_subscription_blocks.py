@@ -105,9 +105,9 @@ def test_a_term_outlasts_a_slow_callback(node, timeouts):
         order.append("callback")
 
     @election.on_elected
-    def lead(leadership):
+    def lead():
         with node.config.watch("key", callback=callback):
-            leadership.stopping.wait()
+            yield
         order.append("function")
 
     election.volunteer()
@@ -129,7 +129,7 @@ def test_a_callback_can_end_the_term_around_its_block(node):
 
 @pytest.mark.parametrize("form", ["coroutine function", "lambda"])
 @pytest.mark.parametrize("kind", ["watch", "observation", "party"])
-def test_a_cancelled_leader_waits_for_its_async_callback(timeouts, kind, form):
+def test_a_yielding_leader_waits_for_its_async_callback(timeouts, kind, form):
     async def main():
         started, entered, order = asyncio.Event(), asyncio.Event(), []
 
@@ -151,8 +151,38 @@ def test_a_cancelled_leader_waits_for_its_async_callback(timeouts, kind, form):
 
             @election.on_elected
             async def lead():
+                async with subscribe():
+                    entered.set()
+                    yield
+                order.append("function")
+
+            election.volunteer()
+            await entered.wait()
+            await node.config.put("key", 1)
+            await started.wait()
+            assert await election.resign() and order == ["callback", "function"]
+
+    run(main())
+
+
+def test_a_cancelled_leader_cancels_a_callback_that_waits_for_its_block(timeouts):
+    async def main():
+        entered, started, order = asyncio.Event(), asyncio.Event(), []
+
+        async def callback(event):
+            try:
+                started.set()
+                await asyncio.Future()  # like `put` on a full queue, which only the block reads
+            finally:
+                order.append("callback")
+
+        async with one() as node:
+            election = node.election("orders")
+
+            @election.on_elected
+            async def lead():
                 try:
-                    async with subscribe():
+                    async with node.config.watch("key", callback=callback):
                         entered.set()
                         await asyncio.Future()
                 finally:
@@ -162,7 +192,7 @@ def test_a_cancelled_leader_waits_for_its_async_callback(timeouts, kind, form):
             await entered.wait()
             await node.config.put("key", 1)
             await started.wait()
-            assert await election.resign() and order == ["callback", "function"]
+            assert await election.resign() and order == ["callback", "function"] and timeouts
 
     run(main())
 

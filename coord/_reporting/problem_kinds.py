@@ -31,6 +31,7 @@ KINDS = (
     "moved",
     "stale",
     "delayed",
+    "blocked loop",
     "failing",
     "unserved",
     "no candidate",

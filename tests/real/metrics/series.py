@@ -81,6 +81,7 @@ def _member(name: str) -> dict[str, str]:
     found = _application(name) | {
         of("coord_election_has_leader", name, name="scheduler"): steady(1),
         **{of("coord_problem", name, kind=kind): steady(0) for kind in ("moved", "disk", "link", "refused", "failing")},
+        of("coord_problem", name, kind="blocked loop"): steady(0),
         of("coord_problem", name, kind="paused"): steady(1),
         of("coord_shards_items", name): steady(16),
         of("coord_shards_unowned", name): steady(0),

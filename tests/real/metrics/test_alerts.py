@@ -133,6 +133,11 @@ SCENARIOS = {
     "workers use another member": (problem("link") | CASES["CoordMemberNoLeader"], "CoordMemberNoLeader"),
     "member is refused": (problem("refused") | CASES["CoordMemberNoLeader"], "CoordMemberNoLeader"),
     "hook does not stop": (problem("failing"), "CoordProblem"),
+    "event loop is blocked": (problem("blocked loop"), "CoordProblem"),
+    "event loop is blocked after a job has failed once": (
+        problem("blocked loop") | job(steady(1), steady(100)),
+        "CoordProblem",
+    ),
     "hook keeps raising": (problem("failing") | CASES["CoordHookErrors"], "CoordHookErrors"),
     "starved member has no slow disk": (
         slow("coord_loop_lag_seconds", "b") | slow("coord_wal_fsync_seconds", "b"),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import itertools
 import json
@@ -18,6 +19,7 @@ from urllib.parse import urlsplit
 import pytest
 
 import coord
+import coord.aio
 from coord._consensus.storage.files import OsFiles
 from coord._features.calls.caller import caller_of
 from coord._member.replica import member_of
@@ -242,6 +244,18 @@ def failed_key(site, monkeypatch):
 def failed_hook(site, monkeypatch):
     web = site.join("web")
     web.on_leader(lambda leadership: fail())
+    return Caused(web, "election 'leader'")
+
+
+def blocked_event_loop(site, monkeypatch):
+    monkeypatch.setattr("coord.aio.blocked_loops._CHECK_SECONDS", 0.05)
+    web = site.join("web")
+
+    async def block(leadership):
+        site.ending.wait()
+
+    election = coord.aio.Coordinator(web).election("leader")
+    threading.Thread(target=asyncio.run, args=[election.run(block)], daemon=True).start()
     return Caused(web, "election 'leader'")
 
 

@@ -55,6 +55,7 @@ ROWS = (
     Row("stale", causes.partitioned_member, (EMBEDDED,), slow_on=BACKENDS),
     Row("delayed", causes.new_elastic_group, (EMBEDDED,)),
     Row("delayed", causes.restarted_database, (POSTGRESQL,)),
+    Row("blocked loop", causes.blocked_event_loop, slow_on=(POSTGRESQL, ETCD)),
     Row("failing", causes.failed_job),
     Row("failing", causes.failed_hook, slow_on=BACKENDS),
     Row("failing", causes.failed_shard, slow_on=BACKENDS),

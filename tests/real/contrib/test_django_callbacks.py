@@ -21,5 +21,10 @@ def test_a_broken_connection_does_not_reach_the_next_call(tmp_path, callback):
     run(callback, tmp_path)
 
 
+@pytest.mark.parametrize("function", ["leader", "shard", "async_leader", "async_shard"])
+def test_a_broken_connection_does_not_reach_the_code_after_yield(tmp_path, function):
+    run(function, tmp_path)
+
+
 def test_a_callback_on_the_callers_thread_leaves_its_transaction_open(tmp_path):
     run("callers_transaction", tmp_path)

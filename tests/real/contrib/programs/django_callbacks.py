@@ -3,6 +3,7 @@
 import asyncio
 import queue
 import sys
+import threading
 
 import django
 from asgiref.sync import sync_to_async
@@ -89,6 +90,50 @@ async def update():
     for _ in range(10):
         await async_here.config.update("a", use_and_break, default=0)
         expect_fresh()
+
+
+suspended = threading.Event()
+
+
+def steps_of_term(term):
+    use_and_break()
+    suspended.set()
+    yield
+    use_and_break()
+
+
+async def async_steps_of_term(term):
+    await sync_to_async(use_and_break)()
+    suspended.set()
+    yield
+    await sync_to_async(use_and_break)()
+
+
+def end_term():
+    assert suspended.wait(60)  # an earlier stop would cancel an async function before its `yield`
+    here.stop()
+    expect_fresh()
+    expect_fresh()
+
+
+def leader():
+    here.on_leader(steps_of_term)
+    end_term()
+
+
+def shard():
+    here.shards("a", count=1).on_assigned(steps_of_term)
+    end_term()
+
+
+async def async_leader():
+    async_here.on_leader(async_steps_of_term)
+    await asyncio.to_thread(end_term)
+
+
+async def async_shard():
+    async_here.shards("a", count=1).on_assigned(async_steps_of_term)
+    await asyncio.to_thread(end_term)
 
 
 def callers_transaction():

@@ -27,5 +27,10 @@ DIFFERENCES: dict[str, Difference] = {
         {"exit_code": 1, "traceback": True, "warnings": ["coord.usage WARNING"]},
         "in the block of a transaction that is still empty",
     ),
+    "mistake_hook_returns_while_leading": Difference(
+        "Nothing stops the work that it has started.",
+        {"warnings": ["coord.locks WARNING"]},
+        "returned while it leads election",
+    ),
     "schedule_declared_again": Difference("A reload replaces a schedule without a warning.", {"warnings": []}),
 }

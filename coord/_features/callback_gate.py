@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -15,6 +14,7 @@ from coord._features.calls.caller import Caller
 from coord._features.running.consequences import LEADER
 from coord._features.running.enclosing import enclosing_works
 from coord._logs.logs import Log
+from coord._platform.owners import is_on_event_loop
 from coord._platform.threads import Bell, is_awaited, wait_for
 
 _log = Log("coord.config")
@@ -93,13 +93,11 @@ class CallbackGate:
             self.listeners.discard(bell.ring)
 
     def _may_need_this_thread(self) -> bool:
-        if is_awaited() or any(call.thread == threading.get_ident() for call in self._calls.copy()):
-            return True
-        try:
-            sys.modules["asyncio"].get_running_loop()  # `import coord` must not import asyncio
-        except KeyError, RuntimeError:
-            return False
-        return True
+        return (
+            is_awaited()
+            or is_on_event_loop()
+            or any(call.thread == threading.get_ident() for call in self._calls.copy())
+        )
 
 
 def keeps_waiting(caller: Caller) -> bool:

@@ -6,6 +6,15 @@ import sys
 import threading
 
 
+def is_on_event_loop() -> bool:
+    """Return whether an asyncio event loop runs in this thread."""
+    try:
+        sys.modules["asyncio"].get_running_loop()
+    except KeyError, AttributeError, RuntimeError:  # another thread may still be importing asyncio
+        return False
+    return True
+
+
 def current_owner() -> object:
     """Return the running asyncio task if there is one, and otherwise the running greenlet or thread."""
     # Another thread may still be importing these modules, so their functions can be missing.

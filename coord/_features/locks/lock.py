@@ -44,7 +44,7 @@ from coord._features.usage import guesses, misuse
 from coord._features.usage.arguments import FOREVER, check_name, check_number, check_ttl, timeout_seconds
 from coord._features.usage.reserved_names import warn_if_reserved
 from coord._platform.clock import clock
-from coord._platform.event_loops import running_event_loop
+from coord._platform.owners import is_on_event_loop
 from coord._platform.scopes import Scope, calling_frame
 from coord._platform.statements import attach, with_backstop
 from coord._platform.threads import copy_error
@@ -781,7 +781,7 @@ def waits_for_itself(name: str) -> AlreadyHeld:
 def _encloses_caller(block: blocks.LockBlock) -> bool:
     # A child task inherits the context of a `@contextmanager`'s block, which can end without that task.
     scope = block.scope
-    return scope.is_current() if scope.is_wrapped_by_statement and running_event_loop() is None else scope.is_on_stack()
+    return scope.is_current() if scope.is_wrapped_by_statement and not is_on_event_loop() else scope.is_on_stack()
 
 
 def _is_shared(block: blocks.LockBlock) -> bool:

@@ -26,8 +26,7 @@ from coord._features.locks.hold_state import Phase, request_of, state_of
 from coord._features.locks.left_calls import LeftCalls, release_late
 from coord._features.usage.streams import current_response
 from coord._logs.logs import Log
-from coord._platform.event_loops import running_event_loop
-from coord._platform.owners import current_owner
+from coord._platform.owners import current_owner, is_on_event_loop
 from coord.errors import CoordError, LockLost, OutcomeUnknown, QuotaExceeded
 
 _log = Log("coord.locks")
@@ -288,7 +287,7 @@ def _place(name: str) -> _Place:
 def _request() -> object:
     """Return the identity of the ASGI request that this thread serves. A task is one owner in all of its requests."""
     request = current_response.get()
-    return None if request is None or running_event_loop() else request
+    return None if request is None or is_on_event_loop() else request
 
 
 def of_owner(caller: Caller, name: str) -> Retained | None:

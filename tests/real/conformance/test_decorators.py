@@ -214,9 +214,13 @@ def test_functions_that_cannot_be_run_are_rejected(here, name, decorators, entry
         yield 1
 
     election = here.election(name)
-    hooks = (here.on_leader, election.on_elected, election.on_revoked, election.on_jeopardy, election.run)
+    may_yield = here.on_leader, election.on_elected
+    hooks = (*may_yield, election.on_revoked, election.on_jeopardy, election.run)
     for accept in (*decorators, *hooks, election.observe):
-        for function in (generator, both) if entry.is_aio else (generator, both, coroutine):
+        functions = [] if entry.is_aio else [both, coroutine]
+        if accept not in may_yield:
+            functions += [generator, both]
+        for function in functions:
             with pytest.raises(TypeError, match=function.__name__):
                 accept(function)
         with pytest.raises(TypeError, match="3"):

@@ -66,7 +66,10 @@ def above_schedule(here, wrong):
 
 @refused("pay() would run without")
 def above_a_hook_and_another_decorator(here, wrong):
-    stack(lambda fn: here.once("x", key="1")(logged(fn)), here.on_leader, wrong)
+    def pay(leadership):
+        leadership.stopping.wait()
+
+    stack(lambda fn: here.once("x", key="1")(logged(fn)), here.on_leader, wrong, pay)
 
 
 @refused("would run without")

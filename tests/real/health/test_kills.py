@@ -19,7 +19,7 @@ def serve(*arguments):
     here = coord.from_env()
     is_serving = threading.Event()
     election = here.election(f"of {os.getpid()}")
-    election.on_elected(lambda leadership: (yield is_serving.set()))
+    election.on_elected(lambda leadership: (is_serving.set(), leadership.stopping.wait()))
     election.volunteer()
     here.start()
     is_serving.wait()

@@ -4,37 +4,37 @@ from __future__ import annotations
 
 from coord._client.watches import Event, Watch
 from coord._consensus.security.keys import Keys
+from coord._coordinator.coordinator import Coordinator
 from coord._entry_points.client import Client, connect
 from coord._entry_points.environment import from_env
 from coord._entry_points.node import Node
 from coord._entry_points.opening import open
+from coord._extensions.jobs.once import Job
+from coord._extensions.jobs.records import JobRun
+from coord._extensions.jobs.sets.handle import ScheduleItem, ScheduleSet
+from coord._extensions.recipes.barrier import Barrier, DoubleBarrier
+from coord._extensions.recipes.counter import Counter
+from coord._extensions.recipes.party import Party
+from coord._extensions.recipes.shards.handle import Shards
+from coord._extensions.recipes.shards.ownership import Shard
+from coord._extensions.register import Register, RegisterEntry
+from coord._extensions.transactions.participants.base import MarkableParticipant, Participant, Xid
+from coord._extensions.transactions.records import TransactionStatus
+from coord._extensions.transactions.registry import Transactions
+from coord._extensions.transactions.three_phase import ThreePhaseTransaction
+from coord._extensions.transactions.transaction import DistributedTransaction
 from coord._features.calls.config_writes import Entry
 from coord._features.calls.status import LeaderChange, Member, Status
 from coord._features.cluster import Cluster
 from coord._features.config.config_map import ABSENT, ConfigMap, Transaction
-from coord._features.coordinator import Coordinator
 from coord._features.elections.election import Election
 from coord._features.elections.leadership import Leader, Leadership, Observation
 from coord._features.fencing.guard import FenceGuard
-from coord._features.jobs.once import Job
-from coord._features.jobs.records import JobRun
-from coord._features.jobs.sets.handle import ScheduleItem, ScheduleSet
 from coord._features.locks.hold import Hold
 from coord._features.locks.lock import Holder, Lock, LockInfo, WaiterInfo
 from coord._features.pickles import exported_by, publish
 from coord._features.problem import Problem
-from coord._features.recipes.barrier import Barrier, DoubleBarrier
-from coord._features.recipes.counter import Counter
-from coord._features.recipes.party import Party
-from coord._features.recipes.shards.handle import Shards
-from coord._features.recipes.shards.ownership import Shard
-from coord._features.register import Register, RegisterEntry
 from coord._features.session import Session
-from coord._features.transactions.participants.base import MarkableParticipant, Participant, Xid
-from coord._features.transactions.records import TransactionStatus
-from coord._features.transactions.registry import Transactions
-from coord._features.transactions.three_phase import ThreePhaseTransaction
-from coord._features.transactions.transaction import DistributedTransaction
 from coord._platform import preloaded as _preloaded  # noqa: F401
 from coord._records.work import Work
 from coord.errors import (

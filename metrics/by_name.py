@@ -15,13 +15,10 @@ from typing import NamedTuple, Protocol
 
 from coord._client import counters as events
 from coord._client.counters import Counters, Event
-from coord._logs.logs import Log
-from coord._platform.clock import clock
-from coord._records.job_summary import JobSummary
-from coord._records.names import ELECTION as ELECTION_PREFIX
-from coord._records.names import JOB as JOB_PREFIX
-from coord._records.names import UPDATE as UPDATE_PREFIX
-from coord._records.names import (
+from coord._consensus.names import ELECTION as ELECTION_PREFIX
+from coord._consensus.names import JOB as JOB_PREFIX
+from coord._consensus.names import UPDATE as UPDATE_PREFIX
+from coord._consensus.names import (
     UPDATE_LOCKS_LABEL,
     election_of_lock,
     is_planner_lock,
@@ -30,6 +27,9 @@ from coord._records.names import (
     job_of_lock,
     set_of,
 )
+from coord._logs.logs import Log
+from coord._platform.clock import clock
+from coord._records.job_summary import JobSummary
 from coord._records.schedule_summary import ScheduleSummary
 from coord._reporting.vacancies import RETIRED_SECONDS
 from coord.metrics import names

@@ -25,11 +25,11 @@ from typing import Any
 import msgpack
 
 from coord._consensus.storage.directory import IDENTITY, boot_id
+from coord._host.ownership import keep_owner
 from coord._platform import file_locks
 from coord._platform.clock import clock
 from coord._platform.descriptors import Descriptors
 from coord._platform.files import NO_ATIME, NO_BLOCK, NO_FOLLOW, read_at, write_at
-from coord._platform.ownership import keep_owner
 from coord._platform.temporary import is_own_file, own_directory
 from coord.metrics.families import ELECTION
 from coord.metrics.names import OTHER, Table

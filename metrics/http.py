@@ -31,9 +31,9 @@ from wsgiref.simple_server import WSGIRequestHandler, WSGIServer
 
 from prometheus_client import CollectorRegistry, make_wsgi_app
 
+from coord._concurrency.event_loops import to_thread
 from coord._logs.logs import blocking_logger
 from coord._platform import sigpipe
-from coord._platform.event_loops import to_thread
 from coord._platform.sockets import bind_exclusively
 from coord._reporting.redaction import redacted_reason
 from coord.metrics.collector import GLOBAL

@@ -10,7 +10,7 @@ from __future__ import annotations
 import hashlib
 import os
 
-from coord._platform import process_locks
+from coord._host import process_locks
 from coord._platform.clock import clock
 from coord.metrics.export import warn_once
 

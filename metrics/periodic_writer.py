@@ -6,7 +6,7 @@ import os
 import threading
 from abc import ABC, abstractmethod
 
-from coord._platform.threads import ReentrantEvent
+from coord._concurrency.threads import ReentrantEvent
 
 
 class PeriodicWriter(ABC):

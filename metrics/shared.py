@@ -22,11 +22,11 @@ from contextlib import suppress
 from functools import cache
 from typing import Any
 
+from coord._concurrency.threads import ReentrantEvent, is_awaited, start_thread
 from coord._logs.logs import Log
 from coord._logs.warn_once import WarnOnce
 from coord._platform import forks
 from coord._platform.clock import clock
-from coord._platform.threads import ReentrantEvent, is_awaited, start_thread
 from coord._text.remedies import with_remedy
 from coord.metrics.by_name import MetricsReader, MetricsReading, PerNameTotals, with_labels
 from coord.metrics.families import Key, Sample

@@ -1,6 +1,6 @@
 """Parses and validates user-supplied addresses, and converts them to socket addresses.
 
-`look_up` may block on DNS. Code that must not block should use `coord._platform.dns.Lookup`.
+`look_up` may block on DNS. Code that must not block should use `coord._concurrency.dns.Lookup`.
 """
 
 from __future__ import annotations

@@ -12,12 +12,12 @@ import sys
 from collections.abc import Callable
 from contextlib import ExitStack
 
+from coord._concurrency.threads import ReentrantEvent
 from coord._platform import forks
 from coord._platform.clock import clock
 from coord._platform.descriptors import owned_socket
 from coord._platform.interrupts import ignoring, reraise_interrupt
 from coord._platform.sockets import AF_UNIX
-from coord._platform.threads import ReentrantEvent
 from coord.transports.address import Target
 from coord.transports.poller import Poller
 

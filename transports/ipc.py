@@ -8,12 +8,12 @@ import os
 import socket
 import stat
 
+from coord._host.ownership import LOCK, keep_owner
 from coord._logs.logs import Log
 from coord._platform import files
 from coord._platform.descriptors import Descriptors, owned_socket
 from coord._platform.file_locks import lock
 from coord._platform.interrupts import reraise_interrupt
-from coord._platform.ownership import LOCK, keep_owner
 from coord._platform.sockets import AF_UNIX, listen_on_port
 from coord._text.remedies import with_remedy
 from coord.errors import ConfigurationError

@@ -22,10 +22,10 @@ from functools import partial
 
 import zmq
 
+from coord._concurrency.dns import Lookup
 from coord._logs.logs import Log, clean_up
 from coord._logs.warn_once import WarnOnce
 from coord._platform import forks
-from coord._platform.dns import Lookup
 from coord._text.remedies import with_remedy
 from coord.errors import ConfigurationError
 from coord.transports import routes

@@ -16,9 +16,9 @@ from collections.abc import Callable, Iterable
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.sessions import SessionRecord
 from coord._consensus.storage.directory import no_longer_belongs_to
+from coord._host import process_locks
 from coord._member.clients.connections import AttachedClient
 from coord._member.replica import Replica
-from coord._platform import process_locks
 from coord._platform.clock import clock
 from coord._platform.interrupts import ignoring
 

@@ -15,12 +15,12 @@ from coord._backends.member_config import MemberConfig, generate_name, own_addre
 from coord._consensus.raft.membership import is_name
 from coord._consensus.storage.directory import IDENTITY, DamagedIdentity, make, read_identity
 from coord._consensus.storage.files import OsFiles
+from coord._host.ownership import keep_owner
 from coord._logs.logs import Log
 from coord._platform.clock import clock
 from coord._platform.files import read_bytes, remove, sync
 from coord._platform.interfaces import interface_addresses
 from coord._platform.interrupts import reraise_interrupt
-from coord._platform.ownership import keep_owner
 from coord._process import startups
 from coord._settings.paths import expand_path
 from coord._text.remedies import with_remedy

@@ -16,9 +16,9 @@ from collections.abc import Sequence
 from functools import partial
 from typing import NamedTuple
 
+from coord._concurrency.dns import DnsAnswer, Lookup
 from coord._logs.logs import Log
 from coord._platform.clock import clock
-from coord._platform.dns import DnsAnswer, Lookup
 from coord._text.strings import split_list
 from coord.errors import ConfigurationError
 from coord.transports.address import HOST_BYTES_MAX, endpoint_of

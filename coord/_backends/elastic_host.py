@@ -13,11 +13,11 @@ import time
 from coord._backends import presence
 from coord._backends.helper import Helper
 from coord._backends.host import Host, HostSelector
+from coord._concurrency.threads import is_awaited
 from coord._consensus.storage.directory import is_locked
 from coord._consensus.wire.client_messages import Declined
 from coord._durations import deadline_after, time_left
 from coord._platform.clock import clock
-from coord._platform.threads import is_awaited
 from coord.errors import CoordError
 
 #: The member's process waits this long for the host's other processes to start their stops. A server signals its

@@ -15,7 +15,7 @@ from coord._consensus.storage.seen_group import record_seen_group
 from coord._consensus.wire.client_codec import ADDRESS_BYTES_MAX
 from coord._consensus.wire.client_messages import REASON_BYTES_MAX, REFERRALS_MAX, Declined
 from coord._consensus.wire.frame import group_hash
-from coord._features.health import why_not_accepting, why_not_ready
+from coord._coordinator.health import why_not_accepting, why_not_ready
 from coord._logs.logs import Log
 from coord._member.replica import Replica, member_of
 from coord.errors import CoordError

@@ -16,6 +16,7 @@ import socket
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
+from coord._concurrency.threads import ReentrantEvent
 from coord._consensus.storage.directory import IDENTITY
 from coord._platform.clock import clock
 from coord._platform.descriptors import Descriptors, owned_socket
@@ -23,7 +24,6 @@ from coord._platform.file_locks import try_lock
 from coord._platform.files import NO_FOLLOW, remove
 from coord._platform.interrupts import ignoring
 from coord._platform.sockets import AF_UNIX
-from coord._platform.threads import ReentrantEvent
 from coord.transports.address import Target
 from coord.transports.hangup import HAS_ABSTRACT_NAMES, await_hangup
 

@@ -15,15 +15,15 @@ from coord._client.loop import Loop
 from coord._consensus.storage.directory import IDENTITY, boot_id
 from coord._features.calls.caller import Caller
 from coord._features.elections.candidate import ELECTIONS
+from coord._host.lock_files import LockFile, probe
+from coord._host.ownership import keep_owner
+from coord._host.processes import this_process
 from coord._logs.logs import Log
 from coord._platform import files
 from coord._platform.clock import clock
 from coord._platform.descriptors import Descriptors
 from coord._platform.file_locks import try_lock
 from coord._platform.interrupts import ignoring
-from coord._platform.lock_files import LockFile, probe
-from coord._platform.ownership import keep_owner
-from coord._platform.processes import this_process
 from coord._process.who_serves import Evidence
 from coord._reporting.group_facts import RESTART_SECONDS, RESTARTS_MIN
 from coord._reporting.work_problems import duration_text

@@ -12,6 +12,7 @@ from typing import Literal
 
 import coord.peer_list as peer_list
 from coord._backends.dns_seeds import DnsSeeds, parse_dns
+from coord._concurrency.dns import Lookup
 from coord._consensus.advice import Deployment, deployment_of
 from coord._consensus.raft.membership import is_long, is_name, membership_of
 from coord._consensus.raft.membership_changes import fits
@@ -21,7 +22,6 @@ from coord._consensus.storage.files import OsFiles
 from coord._logs.logs import Log
 from coord._member.seeds import Seeds
 from coord._platform.containers import ephemeral_platform
-from coord._platform.dns import Lookup
 from coord._settings import variables
 from coord._text.strings import shortened, split_list
 from coord.errors import ConfigurationError, IdentityError

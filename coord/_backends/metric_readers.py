@@ -13,24 +13,24 @@ from functools import partial
 
 from coord._client.counters import Counters
 from coord._client.loop import Loop
+from coord._concurrency.threads import Dispatcher
+from coord._consensus.names import ELECTION, election_lock, has_item, job_lock
+from coord._extensions.jobs.definition import DECLARED
+from coord._extensions.jobs.invocation import JOB_NAMES
+from coord._extensions.jobs.listing import overview_of, runs_of
+from coord._extensions.jobs.records import NEWEST
+from coord._extensions.jobs.sets.definition import SETS
+from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.calls.caller import Caller
 from coord._features.calls.status import Status
 from coord._features.elections.candidate import ELECTIONS
-from coord._features.jobs.definition import DECLARED
-from coord._features.jobs.invocation import JOB_NAMES
-from coord._features.jobs.listing import overview_of, runs_of
-from coord._features.jobs.records import NEWEST
-from coord._features.jobs.sets.definition import SETS
-from coord._features.jobs.store import CoordinatorStore
 from coord._logs.logs import Log
 from coord._member.metric_values import metric_values_of, round_trips_of
 from coord._member.replica import member_of
-from coord._platform.threads import Dispatcher
 from coord._records.job_pause import Pause, active_pauses, expired_pause_path, pause_path, read_pause
 from coord._records.job_record import DONE
 from coord._records.job_state import StoredRun, read_run
 from coord._records.job_summary import JobSummary, record_path
-from coord._records.names import ELECTION, election_lock, has_item, job_lock
 from coord._records.schedule_summary import StoredSchedule, read_schedule, summarize_schedules
 from coord._records.set_summary import Overview
 from coord._records.timetable import period_key
@@ -134,7 +134,7 @@ class ClientReader(WorkerReader):
     """Reads the metrics of a `coord.connect` client.
 
     A client has no copy of the replicated state, so it reports only the job records and schedules that it has read.
-    Only its sets and its jobs with `lock_per_key` go through `coord._features.jobs.listing`, because no single record
+    Only its sets and its jobs with `lock_per_key` go through `coord._extensions.jobs.listing`, because no single record
     describes them. A listing transfers the job's history, and needs permissions that a job's caller may lack.
     """
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 
 from coord._client.loop import Loop
-from coord._platform.processes import ProcessIdentity, publish, this_process
+from coord._host.processes import ProcessIdentity, publish, this_process
 
 
 def identify(loop: Loop) -> ProcessIdentity:

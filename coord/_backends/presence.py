@@ -14,12 +14,12 @@ from contextlib import contextmanager
 from coord._consensus.storage.directory import read_identity
 from coord._consensus.storage.files import OsFiles
 from coord._consensus.storage.retirement import is_retired
+from coord._host.ownership import keep_owner
 from coord._platform import file_locks
 from coord._platform.clock import clock
 from coord._platform.descriptors import Descriptors
 from coord._platform.files import NO_FOLLOW
 from coord._platform.interrupts import ignoring, reraise_interrupt
-from coord._platform.ownership import keep_owner
 from coord._text.remedies import with_remedy
 from coord.errors import ConfigurationError, IdentityError, Unavailable
 

@@ -20,12 +20,12 @@ from coord._client.loop import Loop
 from coord._client.remote.engine import Remote
 from coord._consensus.storage.directory import IDENTITY
 from coord._features.calls.caller import HasCaller, caller_of
+from coord._lifecycle.lifecycle import StartGuard
 from coord._logs.logs import Log
 from coord._logs.warn_once import WarnOnce
 from coord._member.replica import member_of
 from coord._platform import containers
 from coord._process import frameworks, service
-from coord._process.coordinators.lifecycle import StartGuard
 from coord._settings import setting_warnings, variables
 from coord._settings.paths import expand_path
 from coord._settings.setting_warnings import Mistake

@@ -24,11 +24,11 @@ from coord._client.remote.engine import Remote
 from coord._consensus.raft.membership import NAME_BYTES_MAX
 from coord._consensus.storage.liveness import LivenessLock
 from coord._consensus.wire.version import NEWEST
+from coord._coordinator.coordinator import Coordinator
+from coord._coordinator.health import Health, WorkerHealth
 from coord._durations import deadline_after, time_left
 from coord._features.calls.status import Status
-from coord._features.coordinator import Coordinator
 from coord._features.elections.local_leader import LocalHost
-from coord._features.health import Health, WorkerHealth
 from coord._features.healthcheck import watch_health
 from coord._logs.logs import Log
 from coord._platform.clock import clock
@@ -60,7 +60,7 @@ def check_mode(mode: object) -> None:
 
 
 class SharedBackend(ClientBackend):
-    """Implements `coord._features.backend.Backend`. The host's member runs in this process or in another one."""
+    """Implements `coord._coordinator.backend.Backend`. The host's member runs in this process or in another one."""
 
     _host_class: type[Host] = Host
 

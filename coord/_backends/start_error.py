@@ -18,9 +18,9 @@ from dataclasses import dataclass
 from coord._consensus.storage.directory import IDENTITY, DamagedIdentity, is_locked, read_identity
 from coord._consensus.storage.files import OsFiles
 from coord._consensus.storage.recovery import is_segment_name
+from coord._host.ownership import keep_owner
 from coord._platform.files import NO_FOLLOW, open_stream, remove
 from coord._platform.interrupts import ignoring, interrupt_in
-from coord._platform.ownership import keep_owner
 from coord._text.passwords import without_passwords
 from coord.errors import ClosedError, IdentityError
 

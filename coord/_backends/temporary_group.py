@@ -12,11 +12,11 @@ from contextlib import suppress
 from coord._backends.client import ClientBackend
 from coord._backends.member_config import MemberConfig
 from coord._backends.shared import SharedBackend
+from coord._coordinator.coordinator import Coordinator, backend_of, set_backend
 from coord._features.calls.caller import caller_of
-from coord._features.coordinator import Coordinator, backend_of, set_backend
+from coord._lifecycle.lifecycle import GroupChoice
 from coord._logs.logs import Log
 from coord._process import frameworks, suite_run
-from coord._process.coordinators.lifecycle import GroupChoice
 from coord._process.who_serves import Evidence
 from coord._settings import variables
 from coord.metrics.default_registry import Registry, Unset

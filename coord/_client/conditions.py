@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from coord._platform.threads import Waiter
+from coord._concurrency.threads import Waiter
 from coord.errors import CoordError
 
 #: Seconds that a caller allows its own process's background thread to respond, even if its timeout is shorter. Without

@@ -11,8 +11,8 @@ from coord._client.lease import HoldLease, Lease
 from coord._client.moved import moved
 from coord._consensus.machine import commands, replies
 from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._consensus.names import shown_lock
 from coord._consensus.security.permissions import not_allowed
-from coord._records.names import shown_lock
 from coord.errors import ConfigurationError, CoordError, QueueFull, QuotaExceeded
 
 State = Literal["new", "asked", "waiting", "held", "borrowed", "leaving", "over"]

@@ -15,11 +15,11 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
+from coord._concurrency.threads import Waiter
 from coord._consensus.machine.commands import WINDOW, kind_of
 from coord._consensus.raft.batch import encode_entry
 from coord._consensus.raft.send_window import BULK_BYTES, SendWindow
 from coord._platform.clock import clock
-from coord._platform.threads import Waiter
 from coord.errors import CoordError, OutcomeUnknown, QuotaExceeded
 
 #: A constructor from `coord._consensus.machine.commands`: (session, sequence, low-water mark, ...) -> the command's

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from enum import IntEnum, auto
 
-from coord._platform.threads import ReentrantEvent
+from coord._concurrency.threads import ReentrantEvent
 
 
 class StopPhase(IntEnum):

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from coord._client.prefixes import PrefixIndex
-from coord._platform.threads import Bell, WaitFor, wait_for
+from coord._concurrency.threads import Bell, WaitFor, wait_for
 from coord.errors import Compacted, CoordError, Unavailable
 
 PUT, DELETE = "put", "delete"
@@ -308,7 +308,7 @@ class Watches:
 
     def __init__(self) -> None:
         #: Watches by ID. No lock is needed, because each access from another thread is atomic
-        #: (`coord._platform.threads`).
+        #: (`coord._concurrency.threads`).
         self._watches: dict[int, Callable[[], Watch | None]] = {}
         self._index: PrefixIndex[int] = PrefixIndex()
         #: (prefix, id) of watches that were discarded, for the loop's thread to remove from `_index`.

@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable
 from typing import NamedTuple
 
-from coord._platform.threads import join
+from coord._concurrency.threads import join
 
 
 class DnsAnswer(NamedTuple):

@@ -11,9 +11,9 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any, NamedTuple, Protocol
 
-from coord._platform.callback_scope import call_in_scope
-from coord._platform.thread_pool import ThreadPool
-from coord._platform.threads import ReentrantEvent
+from coord._concurrency.callback_scope import call_in_scope
+from coord._concurrency.thread_pool import ThreadPool
+from coord._concurrency.threads import ReentrantEvent
 
 _NEVER_SECONDS = 1e9
 #: How often `cancel_task` has cancelled each task, and any task of each event loop.
@@ -51,7 +51,7 @@ class ThreadsafeFuture[T]:
 
 
 class TaskWaiter:
-    """The equivalent of `coord._platform.threads.Waiter` for an asyncio task.
+    """The equivalent of `coord._concurrency.threads.Waiter` for an asyncio task.
 
     Only the event loop keeps the waiting task alive. If the loop is closed without cancelling the task, the garbage
     collector ends the wait, and the task withdraws its request.
@@ -152,7 +152,7 @@ def running_event_loop() -> asyncio.AbstractEventLoop | None:
 
 def when_set(event: threading.Event, listener: Callable[[], None]) -> Callable[[], None]:
     """Call `listener` at least once when `event` is set. Return a function that unsubscribes the listener."""
-    assert isinstance(event, ReentrantEvent), "Expected a coord._platform.threads.ReentrantEvent."
+    assert isinstance(event, ReentrantEvent), "Expected a coord._concurrency.threads.ReentrantEvent."
     event.listeners.append(listener)
     if event.is_set():
         listener()

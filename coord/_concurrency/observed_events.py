@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
-from coord._platform.threads import ReentrantEvent
+from coord._concurrency.threads import ReentrantEvent
 
 if TYPE_CHECKING:
     from threading import Event as _Base

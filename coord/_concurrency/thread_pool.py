@@ -11,9 +11,9 @@ from contextvars import Context
 from functools import partial
 from typing import TypeVar
 
+from coord._concurrency.threads import THREAD_LIMIT_REMEDY
 from coord._platform.clock import clock
 from coord._platform.interrupts import reraise_interrupt
-from coord._platform.threads import THREAD_LIMIT_REMEDY
 from coord.errors import not_ready
 
 T = TypeVar("T")

@@ -7,7 +7,6 @@ import heapq
 import math
 import os
 import queue
-import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -17,11 +16,12 @@ from contextvars import Context
 from functools import partial
 from typing import Any, Protocol
 
+from coord._concurrency.callback_scope import call_in_scope
 from coord._logs.logs import Log
-from coord._platform.callback_scope import call_in_scope
 from coord._platform.clock import clock
 from coord._platform.gil import lower_switch_interval, restore_switch_interval
 from coord._platform.interrupts import call_locked, ignoring, reraise_interrupt
+from coord._platform.signals import SIGNALS_END_WAITS
 from coord._platform.statements import InterruptSafeCondition
 from coord.errors import CoordError, ForkedError, Unavailable, kind_of, with_kind
 
@@ -35,7 +35,7 @@ BRIEF_WAIT_SECONDS = 0.02
 #: Seconds that a waiter keeps the switch interval lowered. A response that takes longer is unlikely to arrive soon.
 _SOON = 0.1
 #: The longest time in seconds that the main thread blocks at once. See `wait_in_slices`.
-SIGNAL_CHECK_SECONDS = 0.2 if sys.platform == "win32" else 1.0
+SIGNAL_CHECK_SECONDS = 1.0 if SIGNALS_END_WAITS else 0.2
 #: The same for other threads. On Windows, a timeout of more than 49 days raises OverflowError.
 _SLICE_SECONDS = 1e6
 THREAD_LIMIT_REMEDY = (

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import Protocol
 
+from coord._coordinator.health import Health
 from coord._features.calls.status import Status
-from coord._features.health import Health
 
 
 class Backend(Protocol):

@@ -10,40 +10,44 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, NoReturn, TypeVar, overload
 
+from coord._coordinator.backend import Backend
+from coord._coordinator.health import Health
 from coord._durations import in_seconds
-from coord._features import register as registers
-from coord._features.backend import Backend
+from coord._extensions import register as registers
+from coord._extensions.jobs import once as jobs
+from coord._extensions.jobs import schedule as schedules
+from coord._extensions.jobs.once import NO_KEY, JobDecorator
+from coord._extensions.jobs.project_zone import DEFAULT_ZONE
+from coord._extensions.jobs.records import DEFAULT_KEEP
+from coord._extensions.jobs.sets.definition import ItemSchedule, SetDefinition
+from coord._extensions.jobs.sets.handle import ScheduleSet
+from coord._extensions.jobs.stopping import JobWork
+from coord._extensions.recipes.barrier import Barrier, DoubleBarrier
+from coord._extensions.recipes.counter import Counter
+from coord._extensions.recipes.party import Party
+from coord._extensions.recipes.shards.handle import Shards
+from coord._extensions.recipes.shards.stopping import ShardWork
+from coord._extensions.register import Decisions, Register
+from coord._extensions.transactions.registry import Transactions
+from coord._extensions.transactions.retry import run_transaction
+from coord._extensions.transactions.three_phase import ThreePhaseTransaction
+from coord._extensions.transactions.transaction import DistributedTransaction
 from coord._features.calls.caller import Caller
 from coord._features.calls.status import Status
 from coord._features.cluster import Cluster
 from coord._features.config.config_map import ConfigMap
 from coord._features.elections import decorators as elections
 from coord._features.elections.election import Election, LeaderHook
-from coord._features.health import Health
-from coord._features.jobs import once as jobs
-from coord._features.jobs import schedule as schedules
-from coord._features.jobs.once import NO_KEY, JobDecorator
-from coord._features.jobs.project_zone import DEFAULT_ZONE
-from coord._features.jobs.records import DEFAULT_KEEP
-from coord._features.jobs.sets.definition import ItemSchedule, SetDefinition
-from coord._features.jobs.sets.handle import ScheduleSet
+from coord._features.elections.stopping import LeaderWork
 from coord._features.locks import closing
 from coord._features.locks import lock as locks
 from coord._features.locks.hold import Hold
 from coord._features.locks.lock import Lock
 from coord._features.locks.several import Locks, Request
-from coord._features.recipes.barrier import Barrier, DoubleBarrier
-from coord._features.recipes.counter import Counter
-from coord._features.recipes.party import Party
-from coord._features.recipes.shards.handle import Shards
-from coord._features.register import Decisions, Register
+from coord._features.running.background import BackgroundWork
 from coord._features.session import Session
 from coord._features.signatures import Decorator, LeaderDecorator
 from coord._features.stopping import sigterm
-from coord._features.transactions.registry import Transactions
-from coord._features.transactions.retry import run_transaction
-from coord._features.transactions.three_phase import ThreePhaseTransaction
-from coord._features.transactions.transaction import DistributedTransaction
 from coord._features.usage import guesses, misuse
 from coord._features.usage.arguments import timeout_seconds
 from coord._features.work import Wrapper, add_wrapper
@@ -73,6 +77,7 @@ class Coordinator:
         forks.install_hooks()
         if caller is None:
             caller = Caller("", "coord", Options(), self.status)
+        caller.background_work = partial(_background_work, caller)
         self._caller = caller
         self._backend: Backend | None = None
         #: The replicated config map.
@@ -985,6 +990,15 @@ class Coordinator:
     def counter(self, name: str, default: int = 0) -> Counter:
         """Return a shared counter that any process can increment. See `coord.Counter`."""
         return Counter(self._caller, name, default)
+
+
+def _background_work(caller: Caller) -> list[BackgroundWork]:
+    """Return the work of a started coordinator. A stop signals it in this order, and awaits it in reverse order.
+
+    The timer closes first, so that no other worker waits for this one. The runs are awaited last, because a leader
+    hook or a shard function may be running a job.
+    """
+    return [JobWork(caller), ShardWork(caller), LeaderWork(caller)]
 
 
 def _is_number(value: object) -> bool:

@@ -15,16 +15,15 @@ from typing import TYPE_CHECKING, Any
 
 from coord._client.remote.lock_probe import LockProbe
 from coord._consensus.raft.roles import LEADER
+from coord._extensions.dashboard.job_cache import JOB_CACHE, Listing
+from coord._extensions.dashboard.job_rows import job_details, job_row
 from coord._features.calls.caller import Caller
-from coord._features.dashboard.job_cache import JOB_CACHE, Listing
-from coord._features.dashboard.job_rows import job_details, job_row
 from coord._features.elections.local_leader import LocalHost, ReadHolders, why_not_elected
-from coord._features.jobs.records import timestamp
 from coord._features.problem import Problem
+from coord._lifecycle.lifecycle import State
 from coord._member.replica import Replica, member_of
 from coord._member.status import OLD_SECONDS
-from coord._platform.clock import clock
-from coord._process.coordinators.lifecycle import State
+from coord._platform.clock import clock, timestamp
 from coord._reporting.facts import BackendName, facts_in, report_fields
 from coord._reporting.failure_rows import with_failures
 from coord._reporting.group_facts import GroupFacts

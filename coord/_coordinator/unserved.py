@@ -9,12 +9,12 @@ from contextlib import ExitStack
 from coord._consensus.storage.directory import IDENTITY, is_locked
 from coord._consensus.storage.liveness import COMMAND, LivenessLock
 from coord._consensus.wire.version import NEWEST
+from coord._coordinator.coordinator import Coordinator
+from coord._extensions.jobs.definition import DECLARED
+from coord._extensions.jobs.listing import serving_workers
+from coord._extensions.jobs.sets.definition import SETS
+from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.calls.caller import Caller, caller_of
-from coord._features.coordinator import Coordinator
-from coord._features.jobs.definition import DECLARED
-from coord._features.jobs.listing import serving_workers
-from coord._features.jobs.sets.definition import SETS
-from coord._features.jobs.store import CoordinatorStore
 
 _TIMEOUT_SECONDS = 5.0
 

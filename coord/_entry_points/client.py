@@ -11,9 +11,9 @@ from coord._backends.client import ClientBackend, check_addresses
 from coord._backends.extras import loading
 from coord._backends.stores import store_of
 from coord._consensus.security.keys import Keys
+from coord._coordinator.coordinator import Coordinator, backend_of
+from coord._coordinator.unserved import ask_group
 from coord._features.calls.caller import Caller
-from coord._features.coordinator import Coordinator, backend_of
-from coord._features.unserved import ask_group
 from coord._text.strings import plain
 from coord.metrics.default_registry import Registry
 from coord.options import Options, options_or_default

@@ -19,10 +19,10 @@ from coord._backends.stores import store_of
 from coord._backends.temporary_group import TemporaryGroup
 from coord._client.loop import Loop
 from coord._consensus.security.keys import Keys, check_keys
+from coord._coordinator.coordinator import Coordinator, backend_of
 from coord._entry_points.client import Client
 from coord._entry_points.opening import Opened
 from coord._features.calls.caller import Caller, CallerVar, HasCaller, caller_of
-from coord._features.coordinator import Coordinator, backend_of
 from coord._features.healthcheck import watch_health
 from coord._features.stopping import exits
 from coord._features.usage.callbacks import check_sync

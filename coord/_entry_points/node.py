@@ -11,8 +11,8 @@ from coord._backends.member_config import ALONE, MemberConfig
 from coord._backends.second_group import guard_start
 from coord._backends.shared import SharedBackend
 from coord._consensus.security.keys import Keys
+from coord._coordinator.coordinator import Coordinator
 from coord._features.calls.caller import Caller
-from coord._features.coordinator import Coordinator
 from coord._features.stopping import exits
 from coord._features.usage.callbacks import check_sync
 from coord._platform.green_threads import is_gevent_patched

@@ -13,11 +13,11 @@ from coord._backends.member_config import ALONE, MemberConfig
 from coord._backends.second_group import guard_of, guard_start
 from coord._backends.shared import SharedBackend
 from coord._consensus.security.keys import Keys
+from coord._coordinator.coordinator import Coordinator, bounded_timeout
+from coord._coordinator.unserved import ask_group
 from coord._entry_points.client import Client
 from coord._features.calls.caller import Caller
-from coord._features.coordinator import Coordinator, bounded_timeout
 from coord._features.stopping import exits
-from coord._features.unserved import ask_group
 from coord._features.usage.callbacks import check_sync
 from coord._settings import setting_warnings
 from coord._text.strings import plain

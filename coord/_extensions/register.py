@@ -32,9 +32,8 @@ from coord._consensus.paxos.operations import (
 from coord._durations import time_left
 from coord._features.calls.caller import Caller, is_last_moment
 from coord._features.config.turns import in_turn
-from coord._features.config.updating import call_update, own_copy
+from coord._features.config.updating import Updated, call_update, own_copy
 from coord._features.running import lost_terms
-from coord._features.signatures import Updated
 from coord._features.usage import misuse
 from coord._features.usage.arguments import check_name, check_ttl
 from coord._features.usage.callbacks import check_sync

@@ -1,1 +1,1 @@
-"""The features: one module or package for each kind of handle. `coord._features.calls` sends their requests."""
+"""The core's handles: locks, elections and the config map. `calls` sends their requests, and `stopping` ends them."""

@@ -10,12 +10,12 @@ from contextvars import ContextVar
 from functools import wraps
 from typing import Any
 
+from coord._concurrency.threads import Bell, is_awaited, wait_for
 from coord._features.calls.caller import Caller
 from coord._features.running.consequences import LEADER
 from coord._features.running.enclosing import enclosing_works
 from coord._logs.logs import Log
 from coord._platform.owners import is_on_event_loop
-from coord._platform.threads import Bell, is_awaited, wait_for
 
 _log = Log("coord.config")
 

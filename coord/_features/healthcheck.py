@@ -11,10 +11,10 @@ from concurrent.futures import Future
 from contextvars import Context
 from typing import TYPE_CHECKING
 
+from coord._concurrency.callback_scope import call_in_scope
+from coord._concurrency.threads import ReentrantEvent
 from coord._features.usage.callbacks import check_result
 from coord._logs.logs import Log
-from coord._platform.callback_scope import call_in_scope
-from coord._platform.threads import ReentrantEvent
 from coord._text.passwords import without_passwords
 from coord.errors import CoordError
 

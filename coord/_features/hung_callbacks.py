@@ -5,10 +5,10 @@ from __future__ import annotations
 import weakref
 
 from coord._client.loop import Loop
+from coord._concurrency.threads import RunningCallback
 from coord._features.calls.caller import Caller, CallerVar
-from coord._features.jobs.stacks import stack_of
+from coord._features.stacks import stack_of
 from coord._logs.logs import Log
-from coord._platform.threads import RunningCallback
 
 _log = Log("coord.host")
 

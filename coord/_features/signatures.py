@@ -1,4 +1,4 @@
-"""The static types of the decorators and of `update`. They have no effect at run time.
+"""The static types of the decorators. They have no effect at run time.
 
 A decorated function keeps its result type. It also keeps its parameters, unless the decorator may supply one of them,
 because the type system can remove only a leading parameter without losing the names of the others. Such a function
@@ -14,7 +14,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, TypeVarTuple, overload
 
-from coord._consensus.machine.values import Value
 from coord._features.elections.leadership import Leadership
 
 P = ParamSpec("P")
@@ -22,8 +21,6 @@ S = TypeVar("S")
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 S_contra = TypeVar("S_contra", contravariant=True)
-#: The result of a function that is passed to `update`.
-Updated = TypeVar("Updated", bound=Value)
 #: The result of a skipped call: None, or NoReturn if the decorator never skips a call.
 Skipped = TypeVar("Skipped", covariant=True)
 

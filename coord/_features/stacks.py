@@ -1,4 +1,4 @@
-"""Formats the error and the traceback of a failed run, and the current stack of a run on another thread."""
+"""Formats the error and the traceback of failed work, and the current stack of work on another thread."""
 
 from __future__ import annotations
 

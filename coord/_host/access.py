@@ -7,7 +7,7 @@ import os
 import stat
 import sys
 
-from coord._platform.ownership import LOCK
+from coord._host.ownership import LOCK
 
 if sys.platform != "win32":
     import pwd

@@ -10,11 +10,11 @@ import errno
 import os
 from typing import NamedTuple
 
+from coord._host.ownership import keep_owner
 from coord._platform import files
 from coord._platform.descriptors import Descriptors
 from coord._platform.file_locks import lock, try_lock
 from coord._platform.interrupts import ignoring
-from coord._platform.ownership import keep_owner
 
 _FILE_BYTES_MAX = 1024
 #: Only a sweep at exactly the wrong moment makes an attempt fail, so this limit merely rules out an endless loop.

@@ -12,10 +12,10 @@ import sys
 import time
 from typing import NamedTuple
 
+from coord._host.lock_files import LockFile, probe
 from coord._logs.logs import Log
 from coord._platform.clock import clock
 from coord._platform.interrupts import ignoring, reraise_interrupt
-from coord._platform.lock_files import LockFile, probe
 from coord._platform.temporary import own_directory, temporary_root, user_id
 from coord._text.remedies import for_os_error, for_tmpdir, sentences
 

@@ -16,12 +16,13 @@ import sys
 from collections.abc import Callable, Container, Iterable, Iterator
 from typing import NamedTuple
 
+from coord._host import process_locks
+from coord._host.ownership import keep_owner
+from coord._host.process_locks import ProcessLock
 from coord._logs.logs import Log
-from coord._platform import files, process_locks
+from coord._platform import files
 from coord._platform.clock import clock
 from coord._platform.interrupts import ignoring, reraise_interrupt
-from coord._platform.ownership import keep_owner
-from coord._platform.process_locks import ProcessLock
 
 if sys.platform == "win32":
     from coord._platform.windows_processes import is_vacant

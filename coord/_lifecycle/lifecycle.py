@@ -31,16 +31,16 @@ from functools import partial
 from typing import Protocol
 
 from coord._client.loop import Loop
+from coord._concurrency.threads import Bell, is_awaited, wait_in_slices
 from coord._durations import deadline_after, time_left
+from coord._lifecycle.serving import Serving
+from coord._lifecycle.start_threads import StartThreads
 from coord._logs.logs import Log
 from coord._logs.warn_once import WarnOnce
 from coord._platform import forks
 from coord._platform.clock import clock
 from coord._platform.interrupts import call_locked
-from coord._platform.threads import Bell, is_awaited, wait_in_slices
 from coord._process import delayed, server, startups, uwsgi
-from coord._process.coordinators.serving import Serving
-from coord._process.coordinators.start_threads import StartThreads
 from coord._process.stop_limits import CLOSE_SECONDS, GRACE_SECONDS
 from coord.errors import ClosedError, ConfigurationError, Unavailable
 

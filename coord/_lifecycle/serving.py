@@ -21,8 +21,9 @@ from typing import Protocol
 from weakref import WeakMethod
 
 from coord._client.loop import Loop
+from coord._host import processes
 from coord._logs.logs import Log
-from coord._platform import forks, processes
+from coord._platform import forks
 from coord._platform.clock import clock
 from coord._process import delayed, frameworks, gunicorn, server, uwsgi
 from coord._process.who_serves import BROKER_ADVICE, BROKER_REASON, START_ADVICE, Decision, Evidence, Facts, decide

@@ -9,9 +9,9 @@ from collections.abc import Callable
 from typing import Protocol
 
 from coord._client.outage import Outage
+from coord._concurrency.threads import Bell, start_thread, wait_for
 from coord._logs.logs import Log
 from coord._platform.clock import clock
-from coord._platform.threads import Bell, start_thread, wait_for
 from coord._process import server, uwsgi
 from coord.errors import (
     ConfigurationError,

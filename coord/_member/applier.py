@@ -10,6 +10,7 @@ from coord._client.lock_requests import LockRequests
 from coord._client.reads import REFUSED, Confirmation
 from coord._consensus.machine.replies import SESSION_ENDED, is_too_new
 from coord._consensus.machine.state_machine import is_plain_put
+from coord._consensus.names import ELECTION
 from coord._consensus.raft.batch import COMMANDS, Batch
 from coord._consensus.raft.membership import FIRST_PROTOCOL
 from coord._consensus.raft.messages import Apply, Command, InstallSnapshot, ReadFailed, ReadOk
@@ -20,7 +21,6 @@ from coord._member.leader_history import LeaderHistory
 from coord._member.registers import Registers
 from coord._member.snapshots import Snapshots
 from coord._member.state import ReplicaState
-from coord._records.names import ELECTION
 from coord.errors import StorageError
 
 #: Number of batches applied before watches and waiting callers are notified.

@@ -26,10 +26,10 @@ from coord._consensus.raft.initial_state import InitialState
 from coord._consensus.raft.membership import membership_in
 from coord._consensus.storage.directory import DataDirectory, StoredIdentity, boot_id
 from coord._consensus.storage.offline import StoppedDirectory
+from coord._host.ownership import keep_owner
 from coord._platform.clock import clock
 from coord._platform.files import NO_FOLLOW, open_stream, read_bytes
 from coord._platform.interrupts import ignoring
-from coord._platform.ownership import keep_owner
 
 _FILE = "clock"
 _FILE_BYTES = 192

@@ -11,11 +11,11 @@ import os
 from typing import NamedTuple
 
 from coord._consensus.storage.directory import boot_id
+from coord._host.ownership import keep_owner
 from coord._logs.logs import Log
 from coord._platform.clock import clock
 from coord._platform.descriptors import Descriptors
 from coord._platform.files import NO_FOLLOW, read_bytes, write_at
-from coord._platform.ownership import keep_owner
 
 _log = Log("coord.host")
 

@@ -6,7 +6,7 @@ import math
 import zlib
 from collections.abc import Callable, Iterable
 
-from coord._platform.dns import DnsAnswer
+from coord._concurrency.dns import DnsAnswer
 
 #: Seconds between reads of the DNS answer when idle. The resolver applies its own rate limit to queries.
 _IDLE_SECONDS = 5.0

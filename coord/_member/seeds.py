@@ -6,13 +6,13 @@ from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple
 
+from coord._concurrency.dns import DnsAnswer
 from coord._consensus.raft.bootstrap import BootstrapRecord
 from coord._consensus.storage.bootstrap_record import load_bootstrap_record, save_bootstrap_record
 from coord._consensus.storage.directory import DataDirectory
 from coord._consensus.storage.listed_members import load_listed_members, save_listed_members
 from coord._consensus.storage.promise import Promise, load_promise, save_promise
 from coord._consensus.storage.seen_group import has_seen_group, record_seen_group
-from coord._platform.dns import DnsAnswer
 
 
 class Seeds(NamedTuple):

@@ -1,1 +1,1 @@
-"""The operating system and the interpreter: clocks, files, threads, forks and subprocesses."""
+"""The operating system and the interpreter: clocks, files, signals, forks and subprocesses."""

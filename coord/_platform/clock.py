@@ -1,6 +1,6 @@
 """The clock for leases, elections and caller deadlines. Do not use any other clock for them.
 
-It counts seconds from an arbitrary fixed point. Unlike a wall clock, it is monotonic.
+It counts seconds from an arbitrary fixed point. Unlike a wall clock, it is monotonic. `timestamp` reads the wall clock.
 """
 
 from __future__ import annotations
@@ -24,3 +24,8 @@ else:
 raw_clock: Callable[[], float] | None = None
 if sys.platform != "win32" and hasattr(time, "CLOCK_MONOTONIC_RAW"):
     raw_clock = partial(time.clock_gettime, time.CLOCK_MONOTONIC_RAW)
+
+
+def timestamp() -> float:
+    """Return the current Unix timestamp, for commands and reports. A coordinator uses `Loop.wall_clock` instead."""
+    return time.time()

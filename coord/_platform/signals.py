@@ -8,6 +8,9 @@ import subprocess
 import sys
 from typing import Any
 
+#: Whether a signal can wake a thread that waits for a lock.
+SIGNALS_END_WAITS = sys.platform != "win32"
+
 
 def available(*names: str) -> tuple[signal.Signals, ...]:
     """Return the named signals, except for those that this system lacks."""

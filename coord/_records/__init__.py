@@ -1,1 +1,1 @@
-"""The names and records that jobs, shards and elections store in a group. No I/O and no clocks."""
+"""The records that jobs, shards and elections store in a group. No I/O and no clocks."""

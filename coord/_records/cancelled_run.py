@@ -1,4 +1,4 @@
-"""The record of a cancelled run that still holds locks. `coord._features.jobs.inner_locks` writes it."""
+"""The record of a cancelled run that still holds locks. `coord._extensions.jobs.inner_locks` writes it."""
 
 from __future__ import annotations
 

@@ -11,8 +11,8 @@ from typing import Any, TypedDict
 
 from coord._consensus.machine.lock_table import HoldRecord, Waiting
 from coord._consensus.machine.values import decode_value, encode_value
+from coord._consensus.names import ELECTION
 from coord._consensus.wire.owner_names import command_pid
-from coord._records.names import ELECTION
 from coord.errors import UnstorableValue
 
 LOCK_RUN = "coord lock run"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from coord._consensus.machine.job_usage import NEWEST
-from coord._records.names import has_item
+from coord._consensus.names import has_item
 from coord._records.timetable import SCHEDULES
 
 #: Follows the set's name where a worker announces that it serves the set.

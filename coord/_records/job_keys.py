@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from coord._consensus.machine.job_usage import RECORDS, RETRY_DELAYS
+from coord._consensus.names import JOB, job_of_lock
 from coord._records.job_pause import marks_prefix
 from coord._records.job_summary import record_path
-from coord._records.names import JOB, job_of_lock
 from coord._records.timetable import SCHEDULES
 
 #: The TTL of the keys at `ended_paths`.
@@ -35,3 +35,11 @@ def ended_paths(locks: Iterable[str]) -> list[str]:
     A frozen or partitioned holder cannot otherwise distinguish that from an outage, and would resume its run.
     """
     return [f"{marks_prefix(job_of_lock(lock))}ended!" for lock in locks if lock.startswith(JOB)]
+
+
+def not_marked_warning(error: Exception) -> str:
+    """Return the warning for an operator whose keys at `ended_paths` could not be written."""
+    return (
+        f"Could not mark the holder's job runs as ended: {str(error).rstrip('.')}. The holder still loses the lock, "
+        "but may resume a run if it is frozen or partitioned. Use `coord job cancel`, or stop that process."
+    )

@@ -1,4 +1,6 @@
-"""Reads and formats the config keys that record the last pause of a job. `coord._features.jobs.operations` writes them.
+"""Reads and formats the config keys that record the last pause of a job.
+
+`coord._extensions.jobs.operations` writes them.
 
 A timed pause ends when its key expires, so no machine compares its own clock with the writer's. A second key keeps
 the pause on record afterwards.
@@ -10,7 +12,7 @@ from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 from coord._consensus.machine.job_usage import RETRY_DELAYS
-from coord._records.names import MARKER, set_of
+from coord._consensus.names import MARKER, set_of
 from coord._records.stored_values import number_in, text_in
 
 #: The keys are under the job's retry delays, so that they need no new permission and count towards the quota for jobs.

@@ -1,6 +1,6 @@
 """Declares the record of a job's run, which is stored as a dict in one config key for each period.
 
-`coord._features.jobs.rules` decides what is written. Workers of other releases share the records, and any writer can
+`coord._extensions.jobs.rules` decides what is written. Workers of other releases share the records, and any writer can
 replace them. So a key may be absent, unknown or malformed, and a rewrite must preserve every key that it does not set.
 """
 
@@ -120,7 +120,7 @@ class RunRecord:
     success_revision: _Key[int] = _Key(_count)
     #: The job's attempts that failed or were interrupted since that success.
     failures: _Key[int | None] = _Key(_optional_count)
-    #: For a schedule: the latest due time whose run succeeded. See `coord._features.jobs.successes`.
+    #: For a schedule: the latest due time whose run succeeded. See `coord._extensions.jobs.successes`.
     last_due: _Key[float | None] = _Key(number_in)
     #: The attempts of this period that were interrupted.
     crashes: _Key[int] = _Key(_count)

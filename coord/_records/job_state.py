@@ -12,9 +12,9 @@ from operator import attrgetter
 from types import MappingProxyType
 from typing import NamedTuple
 
+from coord._consensus.names import NameKind, key_job, parse_job
 from coord._records.job_record import DONE, RUNNING, RunRecord
 from coord._records.job_summary import INTERRUPTED, JobSummary, summarize
-from coord._records.names import NameKind, key_job, parse_job
 
 
 class JobHolder(NamedTuple):

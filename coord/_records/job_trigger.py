@@ -7,7 +7,7 @@ import shlex
 from datetime import datetime
 from typing import Any, NamedTuple
 
-from coord._records.names import item_of, set_of
+from coord._consensus.names import item_of, set_of
 from coord._records.stored_values import text_in
 
 #: The prefix of triggers. The job's name, a slash and a random id follow.
@@ -15,7 +15,7 @@ TRIGGERS = "coord/once-triggers/"
 
 
 class Trigger(NamedTuple):
-    """A request to run a schedule now. See `coord._features.jobs.triggers`."""
+    """A request to run a schedule now. See `coord._extensions.jobs.triggers`."""
 
     path: str
     revision: int

@@ -10,10 +10,10 @@ from collections.abc import Iterable
 from operator import attrgetter
 from typing import NamedTuple
 
+from coord._consensus.names import has_item
 from coord._records.job_pause import Pause, last_pauses
 from coord._records.job_record import RUNNING
 from coord._records.job_summary import JobSummary
-from coord._records.names import has_item
 from coord._records.timetable import SCHEDULES, period_key
 
 # Any writer can put values under SCHEDULES, so numbers and strings are bounded. A datetime ends with the year 9999.

@@ -7,10 +7,10 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
+from coord._consensus.names import has_item, is_part, set_of, slots_job
 from coord._records.job_pause import Pause, last_pauses
 from coord._records.job_record import DONE, RUNNING
 from coord._records.job_summary import JobSummary
-from coord._records.names import has_item, is_part, set_of, slots_job
 from coord._records.schedule_summary import ScheduleSummary, StoredSchedule, end_of_pause
 
 #: The states of items that a set counts, worst first. The remaining items are "scheduled".

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
+from coord._consensus.names import shard_lock
 from coord._consensus.wire.owner_names import shown
 from coord._records import shard_layout
-from coord._records.names import shard_lock
 from coord._records.shard_layout import Layout, Rows
 
 

@@ -1,4 +1,4 @@
-"""The record of the last failure of an election or a shard set. `coord._features.work_failures` writes it."""
+"""The record of the last failure of an election or a shard set. `coord._features.elections.work_failures` writes it."""
 
 from __future__ import annotations
 

@@ -9,8 +9,8 @@ from coord._client.view import ConfigReader
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.commands import LOCK_DELAY_MAX
 from coord._consensus.machine.records import KeyRecord
+from coord._consensus.names import planner_election
 from coord._records.cancelled_run import CANCELLED_RUNS, CancelledRun, decode_cancelled_run
-from coord._records.names import planner_election
 from coord._records.work import Work
 from coord._records.work_failure import (
     FAILURES,

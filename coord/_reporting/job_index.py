@@ -19,6 +19,7 @@ from coord._consensus.machine.config_store import ConfigStore, unpack
 from coord._consensus.machine.lock_table import HoldRecord
 from coord._consensus.machine.state_machine import Machine
 from coord._consensus.machine.values import decode_value
+from coord._consensus.names import JOB, job_of_lock
 from coord._consensus.wire.owner_names import shown
 from coord._platform.gil import yield_gil
 from coord._platform.interrupts import call_locked
@@ -35,7 +36,6 @@ from coord._records.job_state import (
 )
 from coord._records.job_summary import INTERRUPTED, RECORDS, JobSummary, record_path
 from coord._records.key_failures import KeyResult, key_results, latest_results, with_key_counts
-from coord._records.names import JOB, job_of_lock
 from coord.errors import UnstorableValue
 
 #: Approximate limit on the records decoded per call, so that a call never blocks the event loop for long.

@@ -61,7 +61,7 @@ class JobStatus:
     item: StoredSchedule | None = None
     #: The time for which `state` was derived.
     as_of: float = field(default=0.0, compare=False)
-    #: The oldest first. Only `coord._features.jobs.listing` sets this.
+    #: The oldest first. Only `coord._extensions.jobs.listing` sets this.
     active: list[ActiveRun] = field(default_factory=list, compare=False)
 
     @property

@@ -10,9 +10,9 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
+from coord._consensus.names import UPDATE, UPDATE_LOCKS_LABEL
 from coord._records.cancelled_run import CancelledRun
 from coord._records.job_summary import JobSummary
-from coord._records.names import UPDATE, UPDATE_LOCKS_LABEL
 from coord._records.work_failure import WorkFailure
 from coord._reporting.job_status import JobStatus
 from coord._reporting.rows import LockRow

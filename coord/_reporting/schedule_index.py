@@ -10,10 +10,10 @@ from itertools import chain
 from coord._consensus.machine.config_store import ConfigStore, unpack
 from coord._consensus.machine.job_usage import RETRY_DELAYS
 from coord._consensus.machine.values import decode_value
+from coord._consensus.names import is_part
 from coord._platform.gil import yield_gil
 from coord._records.job_pause import Pause, is_pause_path, read_pause
 from coord._records.job_summary import JobSummary
-from coord._records.names import is_part
 from coord._records.schedule_summary import (
     ScheduleSummary,
     StoredSchedule,

@@ -8,9 +8,9 @@ from itertools import islice
 from coord._client.view import SessionRow
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.state_machine import Machine
+from coord._consensus.names import ELECTION, NameKind, parse_lock
 from coord._consensus.wire.owner_names import shown
 from coord._records import shard_layout
-from coord._records.names import ELECTION, NameKind, parse_lock
 from coord._records.timetable import SERVING
 
 

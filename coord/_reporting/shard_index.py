@@ -7,8 +7,8 @@ from itertools import chain, groupby, islice
 from coord._consensus.machine.config_store import unpack
 from coord._consensus.machine.records import KeyRecord
 from coord._consensus.machine.state_machine import Machine
+from coord._consensus.names import is_shard_lock
 from coord._consensus.wire.owner_names import shown
-from coord._records.names import is_shard_lock
 from coord._records.shard_layout import KEYS
 from coord._records.shard_summary import ShardSummary, StoredSet, read_set, summarize_set
 

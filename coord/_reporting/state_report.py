@@ -13,13 +13,13 @@ from coord._client.counters import Counters
 from coord._client.view import SessionRow
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.lock_table import HoldRecord, LockRecord, Timeouts, Waiting
+from coord._consensus.names import ELECTION, NameKind, election_of_lock, is_shard_lock, parse_lock
 from coord._consensus.wire.owner_names import shown
 from coord._records.command_holder import command_fields
 from coord._records.job_pause import active_pauses
 from coord._records.job_record import RUNNING
 from coord._records.job_summary import JobSummary
 from coord._records.leader_function import function_in
-from coord._records.names import ELECTION, NameKind, election_of_lock, is_shard_lock, parse_lock
 from coord._records.shard_summary import ShardSummary
 from coord._reporting.facts import Facts, report_fields
 from coord._reporting.indexed_state import IndexedState

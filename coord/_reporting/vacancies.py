@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 
 from coord._consensus.machine.state_machine import Machine
-from coord._records.names import NameKind, election_lock, parse_election
+from coord._consensus.names import NameKind, election_lock, parse_election
 
 #: Seconds after its last leader or candidate until an election is assumed to have been removed on purpose.
 RETIRED_SECONDS = 3600.0

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from coord._records.names import shown_job
+from coord._consensus.names import shown_job
 from coord._reporting.facts import Facts
 from coord._reporting.problem_kinds import CRITICAL, GROUP, PROCESS, WARNING, Problem, Subject
 from coord._reporting.quota_rows import QuotaRow

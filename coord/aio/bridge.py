@@ -14,22 +14,22 @@ from typing import Any, Protocol, TypeVar
 
 from coord._client.conditions import RESPONSE_SECONDS
 from coord._client.loop import Loop
+from coord._concurrency.call_queues import THREADS, CallQueues, kind_of_call
+from coord._concurrency.callback_scope import call_in_scope
+from coord._concurrency.event_loops import TaskWaiter, outcome_of
+from coord._concurrency.thread_pool import ThreadPool
+from coord._concurrency.threads import Cancellation, ReentrantEvent
+from coord._coordinator.coordinator import Coordinator
 from coord._durations import in_seconds, remainder
 from coord._features.callback_gate import exempt_this_callback
 from coord._features.calls.caller import Caller, CallerVar, caller_of
 from coord._features.calls.steps import Steps
-from coord._features.coordinator import Coordinator
 from coord._features.hung_callbacks import ASYNC_CALLBACKS
 from coord._features.running.enclosing import for_caller
 from coord._features.usage.arguments import timeout_seconds
 from coord._features.usage.callbacks import check_callable
-from coord._platform.call_queues import THREADS, CallQueues, kind_of_call
-from coord._platform.callback_scope import call_in_scope
 from coord._platform.clock import clock
-from coord._platform.event_loops import TaskWaiter, outcome_of
 from coord._platform.forks import WeakOrderedSet
-from coord._platform.thread_pool import ThreadPool
-from coord._platform.threads import Cancellation, ReentrantEvent
 from coord.aio.callbacks import Callbacks, block_on, hook_thread
 from coord.errors import Unavailable, not_ready
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from datetime import timedelta
 
 from coord._consensus.machine.values import Value
+from coord._extensions.transactions.three_phase import ThreePhaseTransaction
 from coord._features.config.config_map import Transaction
 from coord._features.locks.hold import Hold
-from coord._features.transactions.three_phase import ThreePhaseTransaction
 
 
 class ConfigChanges:

@@ -5,10 +5,11 @@ from __future__ import annotations
 from datetime import timedelta
 from functools import partial
 
-from coord._features import cluster, health
+from coord._concurrency.event_loops import outcome_of
+from coord._coordinator import health
+from coord._features import cluster
 from coord._features.calls.status import LeaderChange, Member
 from coord._features.problem import Problem
-from coord._platform.event_loops import outcome_of
 from coord.aio.bridge import Bridge, spawn
 
 

@@ -10,25 +10,25 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, NoReturn, TypeVar, overload
 
+from coord._concurrency.event_loops import Cancellations, outcome_of, this_task
 from coord._consensus.machine.values import Value
+from coord._coordinator import coordinator as coordinators
 from coord._durations import in_seconds
-from coord._features import coordinator as coordinators
+from coord._extensions.jobs.project_zone import DEFAULT_ZONE
+from coord._extensions.jobs.records import DEFAULT_KEEP
+from coord._extensions.jobs.sets.definition import SetDefinition
+from coord._extensions.transactions import three_phase
 from coord._features.callables import Name
 from coord._features.calls.local_view import LocalView
 from coord._features.calls.status import Member, Status
-from coord._features.jobs.project_zone import DEFAULT_ZONE
-from coord._features.jobs.records import DEFAULT_KEEP
-from coord._features.jobs.sets.definition import SetDefinition
 from coord._features.locks import closing
 from coord._features.locks.hold import Hold
 from coord._features.locks.several import Request
 from coord._features.signatures import AsyncDecorator, AsyncLeaderDecorator
-from coord._features.transactions import three_phase
 from coord._features.usage import guesses
 from coord._features.usage.callbacks import is_async, name_of
 from coord._features.work import Wrapper
 from coord._platform.clock import clock
-from coord._platform.event_loops import Cancellations, outcome_of, this_task
 from coord.aio import election as elections
 from coord.aio import lock as locks
 from coord.aio.bridge import Bridge, spawn

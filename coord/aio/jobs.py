@@ -1,6 +1,6 @@
 """The `once` decorator for coroutine functions.
 
-The caller's task waits for the job's lock and runs the job's function. `coord._features.jobs.invocation` reads and
+The caller's task waits for the job's lock and runs the job's function. `coord._extensions.jobs.invocation` reads and
 writes the job's records.
 """
 
@@ -21,12 +21,13 @@ from functools import partial
 from inspect import isawaitable
 from typing import TYPE_CHECKING, Any, Protocol, overload
 
+from coord._concurrency.event_loops import Cancellations, Interruption, outcome_of, this_task
+from coord._extensions.jobs.admission import Acquire, Sleep
+from coord._extensions.jobs.controls import JobControls
+from coord._extensions.jobs.invocation import NO_THREAD
+from coord._extensions.jobs.once import JobSettings
+from coord._extensions.jobs.records import DONE, RAN, JobRun
 from coord._features.callables import Decorated, Name
-from coord._features.jobs.admission import Acquire, Sleep
-from coord._features.jobs.controls import JobControls
-from coord._features.jobs.invocation import NO_THREAD
-from coord._features.jobs.once import JobSettings
-from coord._features.jobs.records import DONE, RAN, JobRun
 from coord._features.locks.app_transactions import check_async_job
 from coord._features.locks.hold_state import state_of
 from coord._features.locks.left_calls import LeftCalls
@@ -35,15 +36,14 @@ from coord._features.signatures import JobParameters, JobResult, P, T
 from coord._features.usage.callbacks import check_callable, check_result, is_async
 from coord._logs.logs import Log
 from coord._logs.warn_once import WarnOnce
-from coord._platform.event_loops import Cancellations, Interruption, outcome_of, this_task
 from coord.aio.bridge import Bridge, spawn
 from coord.aio.executors import tracking
 from coord.aio.lock import acquire
 from coord.aio.overruns import overrun_timer
 
 if TYPE_CHECKING:
+    from coord._extensions.jobs.invocation import JobInvocation
     from coord._features import signatures as types
-    from coord._features.jobs.invocation import JobInvocation
     from coord._features.locks.hold import Hold
 
 _log = Log("coord.jobs")

@@ -8,12 +8,12 @@ import weakref
 from collections.abc import Callable
 from datetime import timedelta
 
+from coord._concurrency.event_loops import running_event_loop, when_set
+from coord._concurrency.threads import ReentrantEvent
 from coord._durations import in_seconds
 from coord._features.elections.leadership import Leadership
 from coord._features.locks.hold import lost_event
 from coord._features.locks.hold_state import state_of
-from coord._platform.event_loops import running_event_loop, when_set
-from coord._platform.threads import ReentrantEvent
 from coord.errors import ConfigurationError
 
 #: The open steps that belong to the application's own tasks. Iterate over a copy, because other threads change the set.

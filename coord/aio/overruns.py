@@ -11,13 +11,13 @@ import weakref
 from functools import partial
 from typing import Any
 
+from coord._concurrency.event_loops import OverrunTimer, cancel_again
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._features.elections.leadership import Leadership
-from coord._features.jobs.stacks import stack_of
 from coord._features.locks.hold import Hold
 from coord._features.locks.hold_state import request_of, state_of
+from coord._features.stacks import stack_of
 from coord._logs.logs import Log
-from coord._platform.event_loops import OverrunTimer, cancel_again
 
 _log = Log("coord.locks")
 

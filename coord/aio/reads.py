@@ -9,12 +9,12 @@ from operator import methodcaller
 from typing import Any
 
 from coord._client.view import UNKNOWN, GroupView
+from coord._concurrency.event_loops import TaskWaiter
 from coord._consensus.machine.records import KeyRecord
 from coord._features.calls.local_view import LocalView
 from coord._features.calls.looks import Look
 from coord._features.calls.remote_view import RemoteView, record_of
 from coord._features.config import reads
-from coord._platform.event_loops import TaskWaiter
 from coord.aio.bridge import Bridge
 from coord.errors import CoordError, TooStale, Unavailable
 

@@ -8,8 +8,8 @@ from functools import partial
 from typing import Any, overload
 
 from coord._consensus.machine.values import Value
-from coord._features import register as registers
-from coord._features.register import RegisterEntry
+from coord._extensions import register as registers
+from coord._extensions.register import RegisterEntry
 from coord._features.signatures import T
 from coord.aio.bridge import Bridge, HasBridge, bridge_of
 from coord.aio.turns import own_turn

@@ -15,11 +15,11 @@ from functools import partial
 from inspect import isawaitable
 from typing import Any, cast
 
-from coord._features.transactions.participants.adapt import ASYNC_SCOPED_SESSION, Mode, adapt, is_instance
-from coord._features.transactions.participants.base import Participant
-from coord._features.transactions.participants.driver import Await
-from coord._features.transactions.pools import PoolFinder
-from coord._platform.event_loops import outcome_of
+from coord._concurrency.event_loops import outcome_of
+from coord._extensions.transactions.participants.adapt import ASYNC_SCOPED_SESSION, Mode, adapt, is_instance
+from coord._extensions.transactions.participants.base import Participant
+from coord._extensions.transactions.participants.driver import Await
+from coord._extensions.transactions.pools import PoolFinder
 from coord.aio.bridge import Bridge
 from coord.aio.callbacks import block_on
 from coord.errors import ClosedError

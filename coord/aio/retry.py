@@ -1,4 +1,4 @@
-"""`run_transaction` for asyncio. The retry rule is in `coord._features.transactions.retry`."""
+"""`run_transaction` for asyncio. The retry rule is in `coord._extensions.transactions.retry`."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import Callable
 from inspect import isawaitable
 from typing import Any
 
-from coord._features.transactions.retry import TransactionRetries
+from coord._extensions.transactions.retry import TransactionRetries
 from coord._features.usage.callbacks import check_callable, check_result
 from coord.aio.transactions import DistributedTransaction
 

@@ -1,6 +1,7 @@
 """`schedule` for coroutine functions.
 
-It uses the timer of `coord._features.jobs.schedule`. Each run's thread waits while the event loop awaits the function.
+It uses the timer of `coord._extensions.jobs.schedule`. Each run's thread waits while the event loop awaits the
+function.
 A manual call runs in the caller's task, like a call of `once`.
 """
 
@@ -17,15 +18,15 @@ from functools import partial
 from traceback import walk_tb
 from typing import TYPE_CHECKING, Any
 
+from coord._concurrency.event_loops import schedule_on_loop
+from coord._extensions.jobs.definition import Schedule
+from coord._extensions.jobs.records import JobRun, check_flag
+from coord._extensions.jobs.schedule import INJECTED, declare
 from coord._features.callables import Decorated
 from coord._features.elections.redeclared import Declaration
-from coord._features.jobs.definition import Schedule
-from coord._features.jobs.records import JobRun, check_flag
-from coord._features.jobs.schedule import INJECTED, declare
 from coord._features.locks.hold_state import state_of
 from coord._features.locks.left_calls import LeftCalls
 from coord._features.usage.callbacks import check_result
-from coord._platform.event_loops import schedule_on_loop
 from coord._platform.interrupts import interrupt_in
 from coord.aio.bridge import Bridge
 from coord.aio.callbacks import block_on
@@ -34,10 +35,10 @@ from coord.aio.overruns import overrun_timer
 
 if TYPE_CHECKING:
     from coord._client.loop import Loop
-    from coord._features.jobs.invocation import JobInvocation
+    from coord._concurrency.threads import Task
+    from coord._extensions.jobs.invocation import JobInvocation
     from coord._features.locks.hold import Hold
     from coord._features.work import WorkCall
-    from coord._platform.threads import Task
 
 
 #: Seconds for which an event loop counts as responsive after it has answered a ping.

@@ -6,10 +6,10 @@ from collections.abc import Callable
 from datetime import datetime, timedelta, tzinfo
 from functools import partial
 
-from coord._features.jobs.records import JobRun
-from coord._features.jobs.sets import handle
-from coord._features.jobs.sets.definition import ItemSchedule, SetDefinition
-from coord._features.jobs.sets.handle import ScheduleItem
+from coord._extensions.jobs.records import JobRun
+from coord._extensions.jobs.sets import handle
+from coord._extensions.jobs.sets.definition import ItemSchedule, SetDefinition
+from coord._extensions.jobs.sets.handle import ScheduleItem
 from coord.aio.bridge import Bridge
 from coord.aio.schedule import AsyncSchedule
 

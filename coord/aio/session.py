@@ -6,9 +6,9 @@ from collections.abc import Callable
 from datetime import timedelta
 from functools import partial
 
+from coord._concurrency.event_loops import running_event_loop
 from coord._durations import in_seconds
 from coord._features import session
-from coord._platform.event_loops import running_event_loop
 from coord.aio.bridge import Bridge
 
 

@@ -1,6 +1,6 @@
 """Shards for asyncio.
 
-This uses the worker of `coord._features.recipes.shards`. Each owned item's thread waits while the event loop runs its
+This uses the worker of `coord._extensions.recipes.shards`. Each owned item's thread waits while the event loop runs its
 task.
 """
 
@@ -9,7 +9,7 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import Any
 
-from coord._features.recipes.shards import handle
+from coord._extensions.recipes.shards import handle
 from coord.aio.bridge import Bridge
 from coord.aio.election import Hook, elected_hook
 from coord.aio.last_step import check_cancel_after

@@ -9,11 +9,11 @@ from concurrent.futures import Future
 from functools import partial
 from typing import Any, TypeVar
 
+from coord._concurrency.event_loops import TaskWaiter, outcome_of, running_event_loop, schedule_on_loop
+from coord._concurrency.threads import copy_error
 from coord._features.callback_gate import CallbackGate, keeps_waiting
 from coord._features.config.retrying import Closable, Retry, check_known_outage, starts_retries
 from coord._logs.logs import Log
-from coord._platform.event_loops import TaskWaiter, outcome_of, running_event_loop, schedule_on_loop
-from coord._platform.threads import copy_error
 from coord.aio.bridge import Bridge
 from coord.errors import CoordError
 

@@ -13,10 +13,10 @@ from functools import partial
 from typing import Any, Literal, TypeVar
 
 from coord._consensus.machine.values import Value
-from coord._features.transactions import registry, three_phase, transaction
-from coord._features.transactions.participants.adapt import Mode, adapt
-from coord._features.transactions.participants.base import Participant
-from coord._features.transactions.records import TransactionStatus
+from coord._extensions.transactions import registry, three_phase, transaction
+from coord._extensions.transactions.participants.adapt import Mode, adapt
+from coord._extensions.transactions.participants.base import Participant
+from coord._extensions.transactions.records import TransactionStatus
 from coord._features.usage.callbacks import check_callable
 from coord._logs.logs import Log
 from coord.aio.bridge import Bridge

@@ -7,9 +7,9 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from datetime import timedelta
 
+from coord._concurrency.event_loops import TaskWaiter
 from coord._durations import time_left
 from coord._features.config.turns import Turn
-from coord._platform.event_loops import TaskWaiter
 from coord.aio.bridge import Bridge
 
 

@@ -16,13 +16,13 @@ from typing import Any
 
 from coord._client import watches
 from coord._client.watches import Event
+from coord._concurrency.event_loops import TaskWaiter
 from coord._features.callback_gate import CallbackGate
 from coord._features.calls.local_view import LocalView
 from coord._features.config.retrying import suggesting_retry
 from coord._features.config.watching import describe_watch
 from coord._features.usage.callbacks import check_callable, is_async
 from coord._logs.logs import Log
-from coord._platform.event_loops import TaskWaiter
 from coord.aio.bridge import Bridge, HasBridge, bridge_of
 from coord.aio.callbacks import Call, Pump, guard
 from coord.aio.subscription import AsyncFeed, Subscription

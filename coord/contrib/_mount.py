@@ -13,11 +13,11 @@ from typing import Any
 from urllib.parse import urlsplit
 
 import coord.aio
+from coord._coordinator.coordinator import Coordinator, backend_of
+from coord._coordinator.health import Health
+from coord._extensions.dashboard.actions import UnknownJob, parse_action, perform
+from coord._extensions.dashboard.editor import apply_edit, check_editor_prefix, list_settings, parse_edit
 from coord._features.calls.caller import caller_of
-from coord._features.coordinator import Coordinator, backend_of
-from coord._features.dashboard.actions import UnknownJob, parse_action, perform
-from coord._features.dashboard.editor import apply_edit, check_editor_prefix, list_settings, parse_edit
-from coord._features.health import Health
 from coord._logs.logs import blocking_logger
 from coord._text.strings import shortened
 from coord.contrib._plugin import Handle

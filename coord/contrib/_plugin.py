@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import coord.aio
+from coord._coordinator.coordinator import Coordinator
 from coord._features.calls.caller import Caller, caller_of
-from coord._features.coordinator import Coordinator
 from coord._logs.logs import Log
 from coord._process import frameworks, server
 from coord._process.who_serves import Evidence

@@ -30,12 +30,12 @@ from celery.utils.time import timezone
 
 import coord.aio
 from coord._consensus.machine.commands import KEY_BYTES_MAX
+from coord._coordinator.coordinator import Coordinator
+from coord._extensions.jobs.definition import DECLARED
+from coord._extensions.jobs.project_zone import CELERY_ZONE, check_zone
 from coord._features.calls.caller import Caller, caller_of
-from coord._features.coordinator import Coordinator
 from coord._features.elections.election import Election, current_leadership
 from coord._features.elections.leadership import Leadership
-from coord._features.jobs.definition import DECLARED
-from coord._features.jobs.project_zone import CELERY_ZONE, check_zone
 from coord.contrib._plugin import Handle, restartable, serve_in_background
 from coord.errors import ConfigurationError, CoordError, LeadershipLost, QuotaExceeded
 

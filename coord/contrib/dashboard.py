@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from io import BytesIO
 from typing import Any
 
-from coord._platform.event_loops import to_thread
+from coord._concurrency.event_loops import to_thread
 from coord.contrib._mount import BODY_BYTES_MAX, REFUSED, Mount, check_authorize, user_in
 from coord.contrib._plugin import Handle
 from coord.metrics.pages import AsgiApp, WsgiApp, environment_of, send_asgi, send_wsgi

@@ -16,15 +16,15 @@ from functools import partial
 
 import coord.aio
 from coord._client.loop import Loop
+from coord._concurrency.threads import Dispatcher
+from coord._coordinator.coordinator import Coordinator
+from coord._coordinator.health import ClientHealth, MemberHealth
 from coord._features.calls.caller import Caller, caller_of
-from coord._features.coordinator import Coordinator
-from coord._features.health import ClientHealth, MemberHealth
 from coord._logs.logs import Log
 from coord._platform import forks
 from coord._platform.platforms import require_posix
 from coord._platform.posix import socket
 from coord._platform.sigpipe import NO_SIGNAL
-from coord._platform.threads import Dispatcher
 from coord._process import delayed, frameworks, server
 from coord._process.who_serves import Evidence
 from coord.errors import ConfigurationError

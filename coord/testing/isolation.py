@@ -9,14 +9,14 @@ from contextlib import ExitStack, contextmanager
 from coord._backends.client import ClientBackend
 from coord._backends.host import attach_address
 from coord._consensus.wire.client_messages import CLIENT_NAME_BYTES_MAX
+from coord._coordinator.coordinator import Coordinator, backend_of, set_backend
 from coord._entry_points.node import Node
+from coord._extensions.jobs.controls import RUN_TRIGGERED
 from coord._features.calls.caller import caller_of
-from coord._features.coordinator import Coordinator, backend_of, set_backend
 from coord._features.elections.redeclared import replaceable_hooks
-from coord._features.jobs.controls import RUN_TRIGGERED
+from coord._lifecycle.lifecycle import Lifecycle
+from coord._lifecycle.serving import KitMode
 from coord._logs.logs import Log
-from coord._process.coordinators.lifecycle import Lifecycle
-from coord._process.coordinators.serving import KitMode
 from coord.aio import coordinator as aio
 from coord.options import for_member
 from coord.testing.jobs import run_triggered

@@ -7,21 +7,21 @@ from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING
 
+from coord._concurrency.threads import ReentrantEvent, wait_in_slices
+from coord._consensus.names import item_of, set_of, shown_job
+from coord._coordinator.coordinator import Coordinator
+from coord._extensions.jobs.controls import RUN_TRIGGERED
+from coord._extensions.jobs.definition import DECLARED, Schedule
+from coord._extensions.jobs.once import execute
+from coord._extensions.jobs.records import BUSY, RAN, RETRY_DELAYS, JobRun
+from coord._extensions.jobs.sets.definition import SETS
+from coord._extensions.jobs.sets.store import find_item
+from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.calls.caller import Caller, caller_of
 from coord._features.config.config_map import ConfigMap
-from coord._features.coordinator import Coordinator
-from coord._features.jobs.controls import RUN_TRIGGERED
-from coord._features.jobs.definition import DECLARED, Schedule
-from coord._features.jobs.once import execute
-from coord._features.jobs.records import BUSY, RAN, RETRY_DELAYS, JobRun
-from coord._features.jobs.sets.definition import SETS
-from coord._features.jobs.sets.store import find_item
-from coord._features.jobs.store import CoordinatorStore
 from coord._features.work import WorkCall
-from coord._platform.threads import ReentrantEvent, wait_in_slices
 from coord._records.job_pause import read_pause
 from coord._records.job_trigger import Trigger, new_trigger_path
-from coord._records.names import item_of, set_of, shown_job
 from coord._records.work import Work
 from coord.aio import coordinator as aio
 from coord.aio.bridge import spawn

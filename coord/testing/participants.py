@@ -17,10 +17,10 @@ from functools import partial
 from itertools import product
 from typing import Any, NamedTuple
 
-from coord._features.transactions.participants.adapt import Mode, adapt, is_asynchronous
-from coord._features.transactions.participants.base import MARKABLE, Participant
-from coord._features.transactions.participants.driver import Await
-from coord._features.transactions.recovery import Branch
+from coord._extensions.transactions.participants.adapt import Mode, adapt, is_asynchronous
+from coord._extensions.transactions.participants.base import MARKABLE, Participant
+from coord._extensions.transactions.participants.driver import Await
+from coord._extensions.transactions.recovery import Branch
 from coord._features.usage.callbacks import check_callable, check_result
 from coord.aio.resources import wait_on
 from coord.errors import TransactionAborted, TransactionInDoubt

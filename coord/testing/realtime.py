@@ -12,13 +12,13 @@ from coord._backends.member import MemberBackend
 from coord._backends.member_config import MemberConfig
 from coord._client.loop import Loop
 from coord._consensus.storage.directory import DataDirectory, open_directory
+from coord._coordinator.coordinator import set_backend
 from coord._entry_points.node import Node
 from coord._features.calls.caller import caller_of
-from coord._features.coordinator import set_backend
+from coord._lifecycle.serving import KitMode
 from coord._member.replica import Replica
 from coord._platform.clock import clock
 from coord._platform.statements import InterruptSafeCondition
-from coord._process.coordinators.serving import KitMode
 from coord.errors import ClosedError, CoordError
 from coord.options import Options
 from coord.testing.memory_disk import MemoryDisk

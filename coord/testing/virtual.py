@@ -18,13 +18,13 @@ from coord._backends.member_config import MemberConfig
 from coord._client.loop import Loop
 from coord._client.proposals import Maker, Proposal
 from coord._client.reads import Read
+from coord._concurrency.observed_events import ObservedEvent
+from coord._concurrency.threads import Dispatcher, LoopFuture, Task, Waitable, Waiter, attempt, copy_error
+from coord._coordinator.coordinator import set_backend
 from coord._entry_points.node import Node
 from coord._features.calls.caller import caller_of
-from coord._features.coordinator import set_backend
 from coord._features.running.enclosing import call_for, for_caller
-from coord._platform.observed_events import ObservedEvent
-from coord._platform.threads import Dispatcher, LoopFuture, Task, Waitable, Waiter, attempt, copy_error
-from coord._process.coordinators.serving import KitMode
+from coord._lifecycle.serving import KitMode
 from coord.errors import ClosedError, CoordError, Unavailable
 from coord.options import Options
 from coord.testing.hardware import Hardware

@@ -19,7 +19,7 @@ from coord._backends.client import ClientBackend
 from coord._client.remote.engine import Remote
 from coord._client.remote.member_selector import MemberSelector
 from coord._consensus.wire.frame import Identity
-from coord._features.coordinator import set_backend
+from coord._coordinator.coordinator import set_backend
 from coord._features.stopping import exits
 from coord.testing.hardware import StartArguments, address_of
 from coord.testing.process import SimProcess
@@ -31,8 +31,9 @@ from coord.transports.base import DOWN, UP, PeerEvent
 def identify_greenlets_as_threads(stack):
     """Give each greenlet its own `get_ident()` in the handles, which never wait for the calling thread."""
     replacement = SimpleNamespace(**{**vars(threading), "get_ident": lambda: id(getcurrent())})
+    handles = "coord._features.", "coord._extensions.", "coord._coordinator."
     for name, module in list(sys.modules.items()):
-        if name.startswith("coord._features.") and vars(module).get("threading") is threading:
+        if name.startswith(handles) and vars(module).get("threading") is threading:
             stack.enter_context(mock.patch.object(module, "threading", replacement))
 
 

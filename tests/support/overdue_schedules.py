@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 
-from coord._features.jobs.plan import next_fields
+from coord._extensions.jobs.plan import next_fields
 from coord._records.timetable import Timetable
 
 #: Seconds. No due time of this period falls into a test.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
 
-from coord._records.names import has_item
+from coord._consensus.names import has_item
 from support.overdue_schedules import LONG_PERIOD
 from support.waiting import MAX_WAIT, until
 from support.whole_map import all_keys

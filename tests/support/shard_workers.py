@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from coord._features.recipes.shards import ownership, planner
+from coord._extensions.recipes.shards import ownership, planner
 from support.waiting import until
 
 

@@ -6,7 +6,7 @@ import sqlite3
 from contextlib import closing
 
 import coord
-from coord._features.transactions.participants.decision_table import CREATE, DecisionTable
+from coord._extensions.transactions.participants.decision_table import CREATE, DecisionTable
 
 
 class Database:

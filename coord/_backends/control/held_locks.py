@@ -32,7 +32,9 @@ from coord._backends.control.protocol import (
 from coord._client.lease import REVOKED
 from coord._client.lock_request import LockRequest
 from coord._client.loop import Loop
+from coord._concurrency.threads import wait_for
 from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._consensus.names import ELECTION, ELECTION_NAME_BYTES_MAX, NameKind, election_lock, parse_lock
 from coord._consensus.wire.owner_names import shown
 from coord._features.calls.caller import Caller
 from coord._features.calls.steps import WaitStep
@@ -48,9 +50,7 @@ from coord._platform.descriptors import owned_socket_pair
 from coord._platform.sigpipe import NO_SIGNAL
 from coord._platform.sockets import peer_pid
 from coord._platform.statements import InterruptSafeCondition
-from coord._platform.threads import wait_for
 from coord._records.command_holder import LOCK_RUN, ONCE_RUN, command_value
-from coord._records.names import ELECTION, ELECTION_NAME_BYTES_MAX, NameKind, election_lock, parse_lock
 from coord.errors import ConfigurationError, CoordError, LockLost, NotHeld, OutcomeUnknown, Unavailable
 from coord.options import Options
 from coord.transports.poller import wait_readable

@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from heapq import nsmallest
 from typing import Any, TypedDict
 
+from coord._extensions.dashboard.job_cache import JOB_CACHE
+from coord._extensions.dashboard.job_rows import STATES, job_row
 from coord._features.calls.caller import Caller
-from coord._features.dashboard.job_cache import JOB_CACHE
-from coord._features.dashboard.job_rows import STATES, job_row
 from coord._reporting.job_status import JobStatus, state_of
 
 

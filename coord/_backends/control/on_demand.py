@@ -16,9 +16,9 @@ from functools import partial
 from coord._backends.control.listener import Listener, address_in
 from coord._backends.control.server import ControlServer
 from coord._client.loop import Loop
-from coord._features.coordinator import Coordinator
+from coord._concurrency.threads import ReentrantEvent
+from coord._coordinator.coordinator import Coordinator
 from coord._logs.logs import Log
-from coord._platform.threads import ReentrantEvent
 from coord.errors import ConfigurationError
 from coord.transports.address import Address
 

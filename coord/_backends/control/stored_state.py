@@ -16,10 +16,10 @@ from coord._client.view import ConfigReader, GroupView, LockFacts, SessionRow
 from coord._consensus.machine.state_machine import Machine
 from coord._consensus.raft.membership import Membership
 from coord._consensus.storage.directory import StoredIdentity
+from coord._coordinator.coordinator import Coordinator
 from coord._features.calls.caller import Caller
 from coord._features.calls.status import Member, Status
 from coord._features.config.config_map import ConfigMap
-from coord._features.coordinator import Coordinator
 from coord._member import queries
 from coord._reporting.sessions import session_rows
 from coord.options import Options

@@ -18,8 +18,8 @@ from coord._backends.metric_readers import ClientReader
 from coord._backends.store_backend import Role, StoreBackend
 from coord._client.loop import Loop
 from coord._client.view import GroupView
+from coord._coordinator.health import PROBE_SECONDS, Health
 from coord._features.calls.status import Status
-from coord._features.health import PROBE_SECONDS, Health
 from coord.errors import Unavailable, Unsupported
 from coord.metrics.families import Sample
 
@@ -33,7 +33,7 @@ class _EtcdMetricsReader(ClientReader):
 
 
 class EtcdBackend(StoreBackend):
-    """Implements `coord._features.backend.Backend` for a group that is stored in etcd."""
+    """Implements `coord._coordinator.backend.Backend` for a group that is stored in etcd."""
 
     _reader_class = _EtcdMetricsReader
 

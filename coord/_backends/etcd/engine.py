@@ -37,10 +37,10 @@ from coord._client.remote.session_state import SessionState
 from coord._client.session import OwnSession
 from coord._consensus.machine import command_checks, commands, fields, replies
 from coord._consensus.machine.sessions import ENDING
+from coord._consensus.names import shown_lock
 from coord._consensus.wire.client_messages import GONE, HELD, WAITING
 from coord._consensus.wire.frame import Identity
 from coord._logs.logs import Log
-from coord._records.names import shown_lock
 from coord.errors import CoordError, OutcomeUnknown, Unavailable, Unsupported
 from coord.options import Options
 from coord.transports.base import Arrival, PeerEvent

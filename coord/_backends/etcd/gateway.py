@@ -27,10 +27,10 @@ from coord._backends.etcd.address import EtcdAddress
 from coord._backends.etcd.login import Login, LoginPending
 from coord._backends.etcd.retry import ConflictRetries, backoff
 from coord._backends.etcd.stream import Stream
+from coord._concurrency.threads import ReentrantEvent
 from coord._platform import sigpipe
 from coord._platform.clock import clock
 from coord._platform.interrupts import reraise_interrupt
-from coord._platform.threads import ReentrantEvent
 from coord._text import remedies
 from coord.errors import (
     AuthenticationError,

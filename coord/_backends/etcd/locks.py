@@ -25,10 +25,10 @@ from coord._consensus.machine import fields, replies
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.commands import Command
 from coord._consensus.machine.replies import Reply
+from coord._consensus.names import is_shard_lock, parse_lock, shard_locks_prefix
 from coord._consensus.wire.owner_names import shown
 from coord._platform.clock import clock
 from coord._records.leader_function import function_in
-from coord._records.names import is_shard_lock, parse_lock, shard_locks_prefix
 from coord.errors import IdentityError, QuotaExceeded, Unavailable
 
 #: A blocking request joins the queue after losing this many races for a free lock.

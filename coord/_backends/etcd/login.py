@@ -13,9 +13,9 @@ from dataclasses import dataclass, field
 
 from coord._backends.etcd.address import EtcdAddress
 from coord._backends.etcd.retry import backoff
+from coord._concurrency.threads import ReentrantEvent, awaited, copy_error, is_awaited, start_thread
 from coord._logs.logs import Log
 from coord._platform.clock import clock
-from coord._platform.threads import ReentrantEvent, awaited, copy_error, is_awaited, start_thread
 from coord.errors import AuthenticationError, CoordError, Unavailable
 
 _log = Log("coord.net")

@@ -36,6 +36,7 @@ from coord._client.view import (
     timeout_error,
 )
 from coord._client.watches import Watch
+from coord._concurrency.threads import copy_error
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.lock_table import Delay, HoldRecord, Waiting
 from coord._consensus.machine.records import DELETE, PUT, KeyChange, KeyRecord
@@ -43,7 +44,6 @@ from coord._consensus.wire.owner_names import shown
 from coord._features.calls.caller import Caller
 from coord._features.calls.remote_view import is_valid_key_text
 from coord._features.running import lost_terms
-from coord._platform.threads import copy_error
 from coord._records.leader_function import function_value
 from coord._reporting.sessions import count_locks, served_work
 from coord._reporting.state_report import LockView

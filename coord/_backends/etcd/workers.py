@@ -13,8 +13,8 @@ from coord._backends.etcd.gateway import Gateway
 from coord._backends.etcd.retry import backoff
 from coord._client.loop import Loop
 from coord._client.wakeups import Wakeups
+from coord._concurrency.threads import awaited
 from coord._logs.logs import Log
-from coord._platform.threads import awaited
 
 _log = Log("coord.net")
 

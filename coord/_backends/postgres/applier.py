@@ -20,11 +20,11 @@ from coord._client.session import OwnSession
 from coord._client.watches import Watches
 from coord._consensus.machine import commands, replies
 from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._consensus.names import ELECTION
 from coord._consensus.wire.frame import Identity
 from coord._consensus.wire.owner_names import shown
 from coord._logs.logs import Log
 from coord._member.snapshots import Background
-from coord._records.names import ELECTION
 from coord.errors import OutcomeUnknown
 
 _log = Log("coord.session")

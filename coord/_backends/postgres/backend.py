@@ -21,8 +21,8 @@ from coord._backends.store_backend import Role, StoreBackend
 from coord._backends.stores import listed_groups
 from coord._client.loop import Loop
 from coord._client.outage import Outage
+from coord._coordinator.health import Health
 from coord._features.calls.status import Status
-from coord._features.health import Health
 from coord._logs.logs import Log
 from coord._reporting.monitor import ProblemMonitor
 from coord.errors import Unsupported
@@ -31,7 +31,7 @@ _log = Log("coord.host")
 
 
 class PostgresBackend(StoreBackend):
-    """Implements `coord._features.backend.Backend` for a group that is stored in PostgreSQL."""
+    """Implements `coord._coordinator.backend.Backend` for a group that is stored in PostgreSQL."""
 
     def _apply_arguments(self) -> None:
         # Every key is read from a local copy, so `cache` needs nothing more.

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.lock_table import NEW_HOLD, LockEvent
-from coord._records.names import ELECTION, election_of_lock
+from coord._consensus.names import ELECTION, election_of_lock
 from coord._reporting.vacancies import REMEMBERED_MAX
 
 #: An election whose terms were all shorter probably guarded a one-off task, and needs no candidate afterwards.

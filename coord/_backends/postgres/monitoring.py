@@ -13,11 +13,11 @@ from coord._backends.postgres.state import TERM, LogState
 from coord._client.loop import Loop
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.wire.owner_names import shown
+from coord._coordinator.health import PROBE_SECONDS, Health
+from coord._extensions.jobs.config_source import ConfigSource
+from coord._extensions.jobs.history_cache import HistoryCache
 from coord._features.calls.caller import Caller
-from coord._features.health import PROBE_SECONDS, Health
-from coord._features.jobs.config_source import ConfigSource
-from coord._features.jobs.history_cache import HistoryCache
-from coord._features.jobs.records import timestamp
+from coord._platform.clock import timestamp
 from coord._reporting.facts import report_fields
 from coord._reporting.failure_rows import read_cancelled_runs, read_failures, with_failures
 from coord._reporting.indexed_state import IndexedCopy

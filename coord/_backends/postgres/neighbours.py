@@ -12,8 +12,7 @@ from collections.abc import Callable
 from coord._consensus.machine import commands
 from coord._consensus.machine.state_machine import Machine
 from coord._consensus.wire.owner_names import shown
-from coord._logs.logs import Log
-from coord._platform.processes import (
+from coord._host.processes import (
     POLL_SECONDS_MAX,
     POLL_SECONDS_MIN,
     ProcessIdentity,
@@ -22,6 +21,7 @@ from coord._platform.processes import (
     look_up,
     poll_exits,
 )
+from coord._logs.logs import Log
 
 _log = Log("coord.session")
 

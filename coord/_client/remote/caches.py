@@ -19,9 +19,9 @@ from coord._client.proposals import Proposal
 from coord._client.remote.engine import Remote
 from coord._client.remote.queries import Query
 from coord._client.remote.subscriptions import BEGINNING, KeyMirror, KeySubscription
+from coord._concurrency.threads import AtomicMax
 from coord._consensus.machine import commands, fields, replies
 from coord._consensus.wire.client_messages import OK, QueryResponse
-from coord._platform.threads import AtomicMax
 from coord.errors import CoordError
 
 

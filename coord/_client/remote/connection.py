@@ -13,6 +13,7 @@ from coord._client.counters import Counters
 from coord._client.moved import closed_warning
 from coord._client.remote.member_selector import HELLO_RETRY_SECONDS, MemberSelector
 from coord._client.session import OwnSession
+from coord._concurrency.threads import AtomicMax
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.wire.client_codec import decode_from_member, encode
 from coord._consensus.wire.client_messages import (
@@ -38,9 +39,8 @@ from coord._consensus.wire.client_messages import (
 )
 from coord._consensus.wire.frame import BadFrame, Identity, read_header, version_of
 from coord._consensus.wire.version import OLDEST
+from coord._host.processes import ProcessIdentity
 from coord._logs.logs import Log
-from coord._platform.processes import ProcessIdentity
-from coord._platform.threads import AtomicMax
 from coord.options import Options
 from coord.transports.base import DENIED, DOWN, GONE, INTERRUPTED, LOOKUP, PeerEvent
 

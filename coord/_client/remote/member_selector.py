@@ -19,8 +19,8 @@ import random
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 
+from coord._concurrency.dns import DnsAnswer
 from coord._consensus.wire.client_messages import Declined
-from coord._platform.dns import DnsAnswer
 from coord.errors import ConfigurationError
 from coord.transports.address import is_local
 

@@ -22,11 +22,11 @@ from coord._consensus.storage.files import Files, OsFiles
 from coord._consensus.storage.records import unknown_format
 from coord._consensus.storage.recovery import SEGMENT_PREFIX
 from coord._consensus.storage.snapshots import PREFIX as SNAPSHOT_PREFIX
+from coord._host.ownership import LOCK as LOCK
 from coord._platform import file_locks
 from coord._platform.descriptors import Descriptors
 from coord._platform.files import read_bytes
 from coord._platform.interrupts import ignoring, reraise_interrupt
-from coord._platform.ownership import LOCK as LOCK
 from coord._settings.paths import without_trailing_slash
 from coord._text.remedies import with_remedy
 from coord.errors import ConfigurationError, IdentityError, StorageError

@@ -15,10 +15,10 @@ import threading
 from collections.abc import Sequence
 from typing import Protocol
 
+from coord._host.ownership import keep_owner
 from coord._platform import file_locks, files
 from coord._platform.descriptors import Descriptors
 from coord._platform.interrupts import ignoring, reraise_interrupt
-from coord._platform.ownership import keep_owner
 from coord._settings.paths import list_directory
 
 #: The most buffers one pwritev takes (IOV_MAX on Linux).

@@ -5,9 +5,9 @@ from __future__ import annotations
 import os
 
 from coord._consensus.storage.directory import LOCK, is_locked
+from coord._host.processes import can_inspect_processes, is_paused, open_files
 from coord._platform.files import read_bytes
 from coord._platform.interrupts import ignoring
-from coord._platform.processes import can_inspect_processes, is_paused, open_files
 
 
 def recorded_pid(path: str) -> int | None:

@@ -13,9 +13,9 @@ from collections.abc import Container, Iterator
 
 from coord._consensus.storage.directory import boot_id
 from coord._consensus.storage.recovery import SEGMENT_PREFIX
+from coord._host.lock_files import LockFile, probe
 from coord._platform.files import NO_FOLLOW, open_stream, read_at
 from coord._platform.interrupts import ignoring, reraise_interrupt
-from coord._platform.lock_files import LockFile, probe
 
 #: The prefix of the lock files' names.
 PREFIX = "alive-"

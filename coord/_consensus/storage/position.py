@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import os
 
+from coord._host.ownership import LOCK, keep_owner
 from coord._platform.files import NO_FOLLOW, open_stream, remove, write_at
 from coord._platform.interrupts import ignoring, reraise_interrupt
-from coord._platform.ownership import LOCK, keep_owner
 
 _POSITION = "position"
 #: Exists from the detection of a restore until the next start. It contains the highest log index known to be used.

@@ -225,7 +225,7 @@ class MemberAlive:
     term: int
     #: The sender's own session, which ends with that process.
     session: int
-    #: As in `coord._platform.processes.ProcessIdentity`.
+    #: As in `coord._host.processes.ProcessIdentity`.
     pid: int
     started: int
     #: The process's host ID, a space, and the sender's data directory.

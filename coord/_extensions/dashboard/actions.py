@@ -9,18 +9,18 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from coord._consensus.machine.commands import OWNER_BYTES_MAX
+from coord._consensus.names import ELECTION_NAME_BYTES_MAX, item_job, shown_job
 from coord._durations import deadline_after
+from coord._extensions.dashboard.job_cache import JOB_CACHE
+from coord._extensions.jobs import operations, triggers
+from coord._extensions.jobs.controls import RUN_TRIGGERED, SCHEDULE_NAMES
+from coord._extensions.jobs.listing import find_job, list_jobs
+from coord._extensions.jobs.records import DONE, PAUSED, RUNNING, check_duration
+from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.calls.caller import Caller
-from coord._features.dashboard.job_cache import JOB_CACHE
 from coord._features.elections.transfers.listing import list_elections
 from coord._features.elections.transfers.operation import transfer
-from coord._features.jobs import operations, triggers
-from coord._features.jobs.controls import RUN_TRIGGERED, SCHEDULE_NAMES
-from coord._features.jobs.listing import find_job, list_jobs
-from coord._features.jobs.records import DONE, PAUSED, RUNNING, check_duration
-from coord._features.jobs.store import CoordinatorStore
 from coord._features.usage.arguments import NAME_BYTES_MAX, check_name
-from coord._records.names import ELECTION_NAME_BYTES_MAX, item_job, shown_job
 from coord._records.stored_values import TEXT_LENGTH_MAX
 from coord._reporting.job_status import JobStatus
 from coord.errors import CoordError, ErrorKind, OutcomeUnknown, kind_of

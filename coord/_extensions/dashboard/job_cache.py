@@ -10,15 +10,14 @@ from collections.abc import Sequence
 from copy import copy
 from functools import cached_property
 
+from coord._concurrency.threads import ReentrantEvent, start_thread, wait_in_slices
+from coord._extensions.dashboard.job_rows import STATES, job_row
+from coord._extensions.jobs.config_source import ConfigSource
+from coord._extensions.jobs.history_cache import HistoryCache
+from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.calls.caller import Caller, CallerVar
-from coord._features.dashboard.job_rows import STATES, job_row
-from coord._features.jobs.config_source import ConfigSource
-from coord._features.jobs.history_cache import HistoryCache
-from coord._features.jobs.records import timestamp
-from coord._features.jobs.store import CoordinatorStore
 from coord._logs.logs import Log
-from coord._platform.clock import clock
-from coord._platform.threads import ReentrantEvent, start_thread, wait_in_slices
+from coord._platform.clock import clock, timestamp
 from coord._records.cancelled_run import CancelledRun
 from coord._records.work import Work
 from coord._records.work_failure import WorkFailure

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from coord._features.jobs.records import PAUSED, RUNNING
-from coord._features.jobs.successes import due_of
+from coord._consensus.names import item_of
+from coord._extensions.jobs.records import PAUSED, RUNNING
+from coord._extensions.jobs.successes import due_of
 from coord._records.job_attempts import Attempt
-from coord._records.names import item_of
 from coord._records.set_summary import COUNTED, SetSummary
 from coord._records.timetable import period_key
 from coord._reporting.job_outlook import abandoned_run, is_given_up, is_single_run, next_due, retry_time

@@ -13,12 +13,13 @@ from typing import Any, NamedTuple
 
 from coord._client.remote.engine import Remote
 from coord._consensus.machine.values import encode_value
+from coord._consensus.names import job_lock, shown_job
 from coord._durations import deadline_after, time_left
+from coord._extensions.jobs.records import DONE, RUNNING
+from coord._extensions.jobs.resumption import NewLocks, awaits_survivor
+from coord._extensions.jobs.rules import Period
+from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.calls.caller import Caller
-from coord._features.jobs.records import DONE, RUNNING
-from coord._features.jobs.resumption import NewLocks, awaits_survivor
-from coord._features.jobs.rules import Period
-from coord._features.jobs.store import CoordinatorStore
 from coord._features.locks.hold import Hold
 from coord._features.locks.hold_state import state_of
 from coord._features.locks.lock import Lock, abandon, gate_notice
@@ -26,7 +27,6 @@ from coord._features.running.enclosing import is_inside_work
 from coord._features.usage.arguments import FOREVER, timeout_seconds
 from coord._member.replica import Replica
 from coord._records.job_state import read_run
-from coord._records.names import job_lock, shown_job
 from coord.errors import Unavailable
 
 #: Seconds that a new group may need before it grants locks.

@@ -8,11 +8,11 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from coord._client.loop import Loop
+from coord._concurrency.threads import copy_error
 from coord._consensus.machine import commands, replies
 from coord._features.calls.caller import Caller
 from coord._features.calls.config_writes import outcome
 from coord._features.config.config_map import Transaction, changes_of
-from coord._platform.threads import copy_error
 from coord.errors import CoordError
 
 #: The most conditions and writes in one batch. etcd checks a condition for each, and allows 128.

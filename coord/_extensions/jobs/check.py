@@ -12,14 +12,15 @@ from functools import partial
 from typing import NamedTuple, Protocol
 
 from coord._client.view import without_retry_advice
-from coord._features.jobs.cut_off import REPORTED_RUNS
-from coord._features.jobs.definition import Schedule
-from coord._features.jobs.invocation import JobInvocation
-from coord._features.jobs.once import execute
-from coord._features.jobs.plan import SchedulePlan, StoredTimetable, Superseded
-from coord._features.jobs.records import DONE, GIVEN_UP, RAN, RESTING, record_path
-from coord._features.jobs.rules import Update, answer_trigger
-from coord._features.jobs.store import CoordinatorStore
+from coord._consensus.names import item_of, set_of, shown_job
+from coord._extensions.jobs.cut_off import REPORTED_RUNS
+from coord._extensions.jobs.definition import Schedule
+from coord._extensions.jobs.invocation import JobInvocation
+from coord._extensions.jobs.once import execute
+from coord._extensions.jobs.plan import SchedulePlan, StoredTimetable, Superseded
+from coord._extensions.jobs.records import DONE, GIVEN_UP, RAN, RESTING, record_path
+from coord._extensions.jobs.rules import answer_trigger
+from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.locks.hold import Hold
 from coord._features.locks.hold_state import state_of
 from coord._features.locks.lock import gate_notice, has_outage
@@ -27,7 +28,7 @@ from coord._features.work import WorkCall
 from coord._logs.logs import Log
 from coord._process.server import recycling_postponed
 from coord._records.job_trigger import Trigger, run_command
-from coord._records.names import item_of, set_of, shown_job
+from coord._records.update import Update
 from coord._records.work import Work
 from coord.errors import Conflict, CoordError, OutcomeUnknown, QueueFull, Unavailable
 

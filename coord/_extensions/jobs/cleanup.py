@@ -12,16 +12,16 @@ from typing import NamedTuple
 
 from coord._consensus.machine.job_selection import SAMPLE, SAMPLE_MAX
 from coord._consensus.machine.records import KeyRecord
+from coord._consensus.names import job_lock, shown_job
+from coord._extensions.jobs import rules
+from coord._extensions.jobs.records import NEWEST, RECORDS, RETRY_DELAYS, job_of, record_path
+from coord._extensions.jobs.rules import Period
+from coord._extensions.jobs.selection import select_records
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.calls.config_writes import Entry, entry_of
 from coord._features.config.config_map import ConfigMap
-from coord._features.jobs import rules
-from coord._features.jobs.records import NEWEST, RECORDS, RETRY_DELAYS, job_of, record_path
-from coord._features.jobs.rules import Period
-from coord._features.jobs.selection import select_records
 from coord._logs.logs import Log
 from coord._records.job_pause import is_pause_path
-from coord._records.names import job_lock, shown_job
 from coord.errors import Conflict, CoordError, QuotaExceeded
 
 _log = Log("coord.jobs")

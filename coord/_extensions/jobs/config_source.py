@@ -9,10 +9,10 @@ from typing import Any
 from coord._client.view import ConfigReader
 from coord._consensus.machine.job_selection import RECENT
 from coord._consensus.machine.records import KeyRecord
+from coord._extensions.jobs.selection import select_records
 from coord._features.calls.config_writes import Entry, entry_of
-from coord._features.jobs.records import timestamp
-from coord._features.jobs.selection import select_records
 from coord._logs.logs import Log
+from coord._platform.clock import timestamp
 from coord._records.job_state import JobHolder
 from coord.errors import UnstorableValue
 

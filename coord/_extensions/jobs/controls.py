@@ -1,6 +1,6 @@
 """Implements the methods of a decorated job, such as `pause` and `trigger`.
 
-`coord._features.jobs.once.Job` documents them.
+`coord._extensions.jobs.once.Job` documents them.
 """
 
 from __future__ import annotations
@@ -10,15 +10,16 @@ from datetime import datetime, timedelta, tzinfo
 from functools import partial
 from typing import Any
 
+from coord._consensus.names import shown_job
 from coord._durations import deadline_after, in_seconds
+from coord._extensions.jobs import operations, successes, triggers
+from coord._extensions.jobs.records import DONE, RAN, JobRun, check_due
+from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.callables import Name
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.config.config_map import ConfigMap
-from coord._features.jobs import operations, successes, triggers
-from coord._features.jobs.records import DONE, RAN, JobRun, check_due, timestamp
-from coord._features.jobs.store import CoordinatorStore
 from coord._features.usage.arguments import NAME_BYTES_MAX, check_name, timeout_seconds
-from coord._records.names import shown_job
+from coord._platform.clock import timestamp
 from coord._records.timetable import Timetable
 from coord.errors import CoordError
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from coord._features.jobs.plan import Jitter
+from coord._extensions.jobs.plan import Jitter
 from coord._records.timetable import wait_limit
 
 #: The recent runs that the workers of a schedule divide among themselves, and the smallest share of one worker.

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 from collections import deque
 
+from coord._consensus.names import shown_job
+from coord._extensions.jobs.records import RECORDS, RUNNING, job_of
+from coord._extensions.jobs.rules import Period
+from coord._extensions.jobs.store import JobStore
 from coord._features.calls.caller import CallerVar
-from coord._features.jobs.records import RECORDS, RUNNING, job_of
-from coord._features.jobs.rules import Period, Update
-from coord._features.jobs.store import JobStore
 from coord._records.job_record import RunRecord
 from coord._records.job_trigger import run_command
-from coord._records.names import shown_job
 from coord._records.timetable import is_due_key
+from coord._records.update import Update
 
 #: The config keys of the latest runs that this process has reported as cut off or abandoned.
 REPORTED_RUNS: CallerVar[deque[str]] = CallerVar(lambda: deque(maxlen=100), per_lifetime=True)

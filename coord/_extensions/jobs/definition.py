@@ -9,32 +9,32 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 from zoneinfo import ZoneInfo
 
+from coord._consensus.names import shown_job
 from coord._durations import in_seconds
+from coord._extensions.jobs import plan as rules
+from coord._extensions.jobs.once import JobSettings
+from coord._extensions.jobs.project_zone import check_zone
+from coord._extensions.jobs.records import DONE, NEWEST, RAN, JobRun, check_due, check_duration, check_flag, record_path
+from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.callables import Decorated
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.config.config_map import ConfigMap
-from coord._features.jobs import plan as rules
-from coord._features.jobs.once import JobSettings
-from coord._features.jobs.project_zone import check_zone
-from coord._features.jobs.records import DONE, NEWEST, RAN, JobRun, check_due, check_duration, check_flag, record_path
-from coord._features.jobs.rules import Put, Update
-from coord._features.jobs.store import CoordinatorStore
 from coord._features.usage.arguments import NAME_BYTES_MAX, check_name
 from coord._features.usage.callbacks import check_result
 from coord._logs.logs import Log
 from coord._records.job_summary import summarize
 from coord._records.job_trigger import Trigger
-from coord._records.names import shown_job
 from coord._records.schedule_summary import declared_in
 from coord._records.timetable import SCHEDULES, SERVING, Timetable, period_key
+from coord._records.update import Put, Update
 from coord.errors import ConfigurationError, Conflict, CoordError
 
 if TYPE_CHECKING:
     from coord._client.loop import Loop
-    from coord._features.jobs.invocation import JobInvocation
+    from coord._concurrency.threads import Task
+    from coord._extensions.jobs.invocation import JobInvocation
     from coord._features.locks.hold import Hold
     from coord._features.work import WorkCall
-    from coord._platform.threads import Task
 
 _log = Log("coord.jobs")
 
@@ -51,9 +51,9 @@ class Schedule:
     It has no mutable state, so it keeps working after a fork or restart.
     """
 
-    #: Set by `coord._features.jobs.schedule.declare`.
+    #: Set by `coord._extensions.jobs.schedule.declare`.
     function: Decorated
-    #: Whether this is an item of a set. See `coord._features.jobs.sets`.
+    #: Whether this is an item of a set. See `coord._extensions.jobs.sets`.
     is_item = False
 
     def __init__(

@@ -1,4 +1,4 @@
-"""Lets `coord._features.jobs.listing` list all jobs repeatedly, without decoding their whole history each time."""
+"""Lets `coord._extensions.jobs.listing` list all jobs repeatedly, without decoding their whole history each time."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from typing import NamedTuple
 from coord._client.view import ConfigReader
 from coord._consensus.machine.job_selection import RECENT
 from coord._consensus.machine.records import KeyRecord
+from coord._extensions.jobs.config_source import ConfigSource, valid_entries
+from coord._extensions.jobs.listing import JobRuns, Record, statuses_of, with_holders
+from coord._extensions.jobs.selection import select_records
 from coord._features.calls.config_writes import entry_of
-from coord._features.jobs.config_source import ConfigSource, valid_entries
-from coord._features.jobs.listing import JobRuns, Record, statuses_of, with_holders
-from coord._features.jobs.selection import select_records
 from coord._records.job_attempts import PlacedAttempt, newest_first, placed_attempts
 from coord._records.job_record import RUNNING
 from coord._records.job_state import StoredRun, read_run, recent_runs

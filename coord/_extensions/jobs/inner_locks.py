@@ -12,18 +12,18 @@ from coord._client.loop import Loop
 from coord._client.proposals import Maker
 from coord._consensus.machine import commands
 from coord._consensus.machine.values import encode_value
+from coord._consensus.names import has_item, item_of, set_of, shown_job, shown_lock
 from coord._consensus.wire.owner_names import shown
+from coord._extensions.jobs.rules import Period
 from coord._features.calls.caller import Caller
 from coord._features.calls.config_writes import outcome
 from coord._features.config.followed import Backoff
-from coord._features.jobs.rules import Period
 from coord._features.locks import blocks
 from coord._features.locks.hold_state import state_of
 from coord._features.running.seen import RunLosses, next_moment
 from coord._logs.logs import Log
 from coord._logs.warn_once import WarnOnce
 from coord._records.cancelled_run import CANCELLED_RUNS, CancelledRun
-from coord._records.names import has_item, item_of, set_of, shown_job, shown_lock
 from coord.errors import AuthenticationError, CoordError
 
 _log = Log("coord.jobs")

@@ -1,8 +1,8 @@
 """The steps of a single job invocation, shared by `Coordinator.once` and `coord.aio`.
 
 A lock prevents a job's runs from overlapping. The start and the end of a run are recorded in transactions that require
-the hold, so a worker that was paused beyond its lease cannot record anything. `coord._features.jobs.rules` decides what
-is recorded.
+the hold, so a worker that was paused beyond its lease cannot record anything. `coord._extensions.jobs.rules` decides
+what is recorded.
 """
 
 from __future__ import annotations
@@ -16,29 +16,30 @@ from functools import partial
 
 from coord._client.stop_state import StopPhase
 from coord._client.view import without_retry_advice
+from coord._concurrency.threads import BRIEF_WAIT_SECONDS
+from coord._consensus.names import has_item, job_lock, key_job, set_of, shown_job
+from coord._extensions.jobs import rules
+from coord._extensions.jobs.admission import Admission
+from coord._extensions.jobs.cut_off import REPORTED_RUNS
+from coord._extensions.jobs.inner_locks import InnerLockReport
+from coord._extensions.jobs.key_history import KeyHistory
+from coord._extensions.jobs.recorder import NO_RETRY, RunRecorder, record_cancellation
+from coord._extensions.jobs.records import BUSY, DONE, FAILED, GIVEN_UP, PAUSED, RAN, RESTING, RUNNING
+from coord._extensions.jobs.resumption import NewLocks, RunHolds, RunState, awaits_survivor
+from coord._extensions.jobs.store import CoordinatorStore
+from coord._extensions.jobs.threads import start_thread
 from coord._features.callables import Decorated, Guard
 from coord._features.calls.caller import Caller, CallerVar, Jobs
 from coord._features.calls.last_transfer import may_be_cut_short
-from coord._features.jobs import rules
-from coord._features.jobs.admission import Admission
-from coord._features.jobs.cut_off import REPORTED_RUNS
-from coord._features.jobs.inner_locks import InnerLockReport
-from coord._features.jobs.key_history import KeyHistory
-from coord._features.jobs.recorder import NO_RETRY, RunRecorder, record_cancellation
-from coord._features.jobs.records import BUSY, DONE, FAILED, GIVEN_UP, PAUSED, RAN, RESTING, RUNNING
-from coord._features.jobs.resumption import NewLocks, RunHolds, RunState, awaits_survivor
-from coord._features.jobs.stacks import describe, stack_of, traceback_of
-from coord._features.jobs.store import CoordinatorStore
-from coord._features.jobs.threads import start_thread
 from coord._features.running.enclosing import call_for, enclosing_works
 from coord._features.running.recording import record_loss
 from coord._features.running.skips import Skipper
+from coord._features.stacks import describe, stack_of, traceback_of
 from coord._logs.logs import Log
-from coord._platform.threads import BRIEF_WAIT_SECONDS
 from coord._records.job_attempts import ERROR_LENGTH_MAX, attempts_in
 from coord._records.job_record import RunRecord
 from coord._records.job_summary import summarize
-from coord._records.names import has_item, job_lock, key_job, set_of, shown_job
+from coord._records.update import Update
 from coord._text.strings import shortened
 from coord.errors import (
     AlreadyHeld,
@@ -120,7 +121,7 @@ class JobInvocation:
         #: Called on another thread if the run is cancelled before its function has returned. Set it before `begin`.
         self.on_cancel: Callable[[], None] = lambda: None
         #: Returns an update to commit together with the run's success, if that is possible; and whether it was.
-        self.with_success: Callable[[], rules.Update | None] | None = None
+        self.with_success: Callable[[], Update | None] | None = None
         self.is_success_extended = False
         #: Whether a timer performs the run.
         self.is_in_background = False

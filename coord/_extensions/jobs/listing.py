@@ -12,16 +12,16 @@ from heapq import nlargest
 from operator import attrgetter
 from typing import Any, NamedTuple
 
+from coord._consensus.names import item_of, key_job, parse_job, set_of, slots_job
+from coord._extensions.jobs.records import PAUSED, RECORDS, RETRY_DELAYS, RUNNING
+from coord._extensions.jobs.store import JobSource
 from coord._features.calls.config_writes import Entry
-from coord._features.jobs.records import PAUSED, RECORDS, RETRY_DELAYS, RUNNING
-from coord._features.jobs.store import JobSource
 from coord._records.job_attempts import Attempt, PlacedAttempt, newest_first, placed_attempts
 from coord._records.job_items import ANNOUNCED
 from coord._records.job_pause import Pause, is_pause_path, last_pauses, marks_prefix, paused_job, read_pause
 from coord._records.job_state import JobHolder, StoredRun, exclusive_holders, job_state, latest_run, read_run, run_id
 from coord._records.job_summary import INTERRUPTED, JobSummary
 from coord._records.key_failures import KeyResult, key_results, latest_results, with_key_counts
-from coord._records.names import item_of, key_job, parse_job, set_of, slots_job
 from coord._records.schedule_summary import (
     declared_in,
     read_schedule,

@@ -20,13 +20,12 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol, overload
 
 from coord._consensus.machine.values import encode_value
+from coord._consensus.names import KEY_LOCKS_LABEL, job_lock, key_job, set_of, slots_job, slots_label
 from coord._durations import in_seconds
-from coord._features.callables import Decorated, Name
-from coord._features.calls.caller import Caller, CallerVar
-from coord._features.jobs.controls import JobControls
-from coord._features.jobs.invocation import JobInvocation, count, declare
-from coord._features.jobs.key_history import KeyHistory
-from coord._features.jobs.records import (
+from coord._extensions.jobs.controls import JobControls
+from coord._extensions.jobs.invocation import JobInvocation, count, declare
+from coord._extensions.jobs.key_history import KeyHistory
+from coord._extensions.jobs.records import (
     BUSY,
     DEFAULT_KEEP,
     DONE,
@@ -44,8 +43,10 @@ from coord._features.jobs.records import (
     check_key,
     job_of,
 )
-from coord._features.jobs.rules import Period
-from coord._features.jobs.store import CoordinatorStore
+from coord._extensions.jobs.rules import Period
+from coord._extensions.jobs.store import CoordinatorStore
+from coord._features.callables import Decorated, Name
+from coord._features.calls.caller import Caller, CallerVar
 from coord._features.locks.app_transactions import check_job
 from coord._features.locks.hold_state import state_of
 from coord._features.locks.lock import Lock, check_delay, labelled, publishing
@@ -58,7 +59,6 @@ from coord._features.usage.reserved_names import warn_if_reserved
 from coord._logs.logs import Log
 from coord._logs.warn_once import WarnOnce
 from coord._records.job_trigger import Trigger
-from coord._records.names import KEY_LOCKS_LABEL, job_lock, key_job, set_of, slots_job, slots_label
 from coord.errors import ConfigurationError
 
 if TYPE_CHECKING:

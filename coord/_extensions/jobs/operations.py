@@ -8,23 +8,24 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import NamedTuple
 
+from coord._consensus.names import has_item, item_of, items_prefix, key_job, parse_job, shown_job
+from coord._extensions.jobs.cleanup import DELETES_MAX
+from coord._extensions.jobs.listing import Record, entries_of, find_job, list_jobs, records_of
+from coord._extensions.jobs.recorder import record_cancellation
+from coord._extensions.jobs.records import NEWEST, RECORDS, RETRY_DELAYS, RUNNING, check_duration, check_key
+from coord._extensions.jobs.rules import Failure
+from coord._extensions.jobs.sets.store import commit_for
+from coord._extensions.jobs.store import JobStore
 from coord._features.calls.config_writes import Entry
-from coord._features.jobs.cleanup import DELETES_MAX
-from coord._features.jobs.listing import Record, entries_of, find_job, list_jobs, records_of
-from coord._features.jobs.recorder import record_cancellation
-from coord._features.jobs.records import NEWEST, RECORDS, RETRY_DELAYS, RUNNING, check_duration, check_key
-from coord._features.jobs.rules import Failure, Put, Update
-from coord._features.jobs.sets.store import commit_for
-from coord._features.jobs.store import JobStore
 from coord._records.job_attempts import attempts_in
 from coord._records.job_items import COMPLETED, timetable_path
 from coord._records.job_pause import Pause, expired_pause_path, is_pause_path, pause_path, read_pause
 from coord._records.job_record import RunRecord
 from coord._records.job_state import JobHolder, exclusive_holders, read_run, run_id
 from coord._records.job_summary import record_path
-from coord._records.names import has_item, item_of, items_prefix, key_job, parse_job, shown_job
 from coord._records.stored_values import TEXT_LENGTH_MAX
 from coord._records.timetable import SCHEDULES
+from coord._records.update import Put, Update
 from coord._reporting.job_status import JobStatus
 from coord.errors import ConfigurationError, Conflict, CoordError
 

@@ -10,7 +10,7 @@ import math
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
-from coord._features.jobs.records import KEEP_SECONDS
+from coord._extensions.jobs.records import KEEP_SECONDS
 from coord._records.timetable import Timetable
 from coord.errors import CoordError
 
@@ -60,7 +60,7 @@ def key_ttl(stored: StoredTimetable, now: float) -> float:
     """Return the TTL of the timetable's config key.
 
     A TTL also runs while all workers are stopped, and a missed run is lost with the key. The TTL is therefore only the
-    last resort for a removed schedule: see `coord._features.jobs.undeclared`.
+    last resort for a removed schedule: see `coord._extensions.jobs.undeclared`.
     """
     return min(max(0.0, float(stored["next"] or now) - now) + _STOP_SECONDS_MAX, _TTL_MAX)
 

@@ -16,19 +16,19 @@ from coord._client.loop import Loop
 from coord._client.proposals import Maker
 from coord._client.stop_state import StopPhase
 from coord._client.view import LeaderInfo
+from coord._concurrency.threads import Task
 from coord._consensus.machine import commands
 from coord._consensus.machine.records import KeyRecord
 from coord._consensus.machine.values import encode_value
+from coord._consensus.names import job_lock
 from coord._consensus.wire.owner_names import shown
+from coord._extensions.jobs.definition import Schedule
+from coord._extensions.jobs.order import NO_PENALTY, RECYCLING_PENALTY, Place
 from coord._features.calls.caller import Caller
 from coord._features.calls.config_writes import outcome
 from coord._features.config.followed import DENIED_SECONDS, RETRY_SECONDS, Backoff, value_of
-from coord._features.jobs.definition import Schedule
-from coord._features.jobs.order import NO_PENALTY, RECYCLING_PENALTY, Place
 from coord._logs.logs import Log
 from coord._logs.warn_once import WarnOnce
-from coord._platform.threads import Task
-from coord._records.names import job_lock
 from coord._records.schedule_summary import declared_in
 from coord._records.timetable import serving_key, serving_owner
 from coord.errors import AuthenticationError, CoordError, ErrorKind, QuotaExceeded, kind_of

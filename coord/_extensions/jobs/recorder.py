@@ -1,4 +1,4 @@
-"""Records one run of a job according to `coord._features.jobs.rules`.
+"""Records one run of a job according to `coord._extensions.jobs.rules`.
 
 The library and `coord once run` share this module.
 """
@@ -9,14 +9,15 @@ from collections import deque
 from contextlib import suppress
 from functools import cache
 
-from coord._features.jobs import rules
-from coord._features.jobs.cut_off import CutOffRuns
-from coord._features.jobs.key_history import KeyHistory, KeyUse
-from coord._features.jobs.records import FAILED, GIVEN_UP, NEWEST, RAN, RESTING, RETRY_SECONDS
-from coord._features.jobs.store import JobStore
+from coord._consensus.names import has_item, shown_job
+from coord._extensions.jobs import rules
+from coord._extensions.jobs.cut_off import CutOffRuns
+from coord._extensions.jobs.key_history import KeyHistory, KeyUse
+from coord._extensions.jobs.records import FAILED, GIVEN_UP, NEWEST, RAN, RESTING, RETRY_SECONDS
+from coord._extensions.jobs.store import JobStore
 from coord._records.job_record import RunRecord
 from coord._records.job_summary import job_of
-from coord._records.names import has_item, shown_job
+from coord._records.update import Update
 from coord.errors import Conflict
 
 NO_RETRY = "This run will not be retried, because the next run is due before the retry delay ends."
@@ -78,7 +79,7 @@ class RunRecorder:
         cut_off.on_start(start.update)
         return RAN
 
-    def end(self, failure: rules.Failure | None, now: float, extra: rules.Update | None = None) -> None:
+    def end(self, failure: rules.Failure | None, now: float, extra: Update | None = None) -> None:
         """Record that the run ended at the time `now`. Needs the job's lock, and is idempotent.
 
         `extra` is committed in the same transaction.

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
@@ -10,6 +9,7 @@ from typing import Any
 
 from coord._consensus.machine.job_usage import NEWEST as NEWEST
 from coord._consensus.machine.job_usage import RETRY_DELAYS as RETRY_DELAYS
+from coord._consensus.names import shown_job
 from coord._features.usage.arguments import check_address
 from coord._records.job_record import DONE as DONE
 from coord._records.job_record import FAILED as FAILED
@@ -18,7 +18,6 @@ from coord._records.job_summary import PAUSED as PAUSED
 from coord._records.job_summary import RECORDS as RECORDS
 from coord._records.job_summary import job_of as job_of
 from coord._records.job_summary import record_path as record_path
-from coord._records.names import shown_job
 from coord._text.strings import plain
 from coord.errors import ConfigurationError
 
@@ -55,19 +54,6 @@ class JobRun:
     key: str | None
     #: The function's return value; None if it was not called.
     result: Any = None
-
-
-def not_marked_warning(error: Exception) -> str:
-    """Return the warning for an operator whose keys at `ended_paths` could not be written."""
-    return (
-        f"Could not mark the holder's job runs as ended: {str(error).rstrip('.')}. The holder still loses the lock, "
-        "but may resume a run if it is frozen or partitioned. Use `coord job cancel`, or stop that process."
-    )
-
-
-def timestamp() -> float:
-    """Return the current Unix timestamp, for CLI commands. A coordinator uses `Loop.wall_clock` instead."""
-    return time.time()
 
 
 def check_duration(what: str, seconds: object) -> None:

@@ -17,11 +17,12 @@ from coord._client.lease import LAPSED, REVOKED
 from coord._client.lock_request import GRANTED, LockRequest
 from coord._client.stop_state import StopPhase
 from coord._consensus.machine.commands import PRIORITY_MAX
+from coord._consensus.names import shown_job
+from coord._extensions.jobs import rules
+from coord._extensions.jobs.records import SURVIVOR_TTLS
+from coord._extensions.jobs.store import CoordinatorStore
+from coord._extensions.jobs.threads import start_thread
 from coord._features.calls.caller import Caller, CallerVar
-from coord._features.jobs import rules
-from coord._features.jobs.records import SURVIVOR_TTLS
-from coord._features.jobs.store import CoordinatorStore
-from coord._features.jobs.threads import start_thread
 from coord._features.locks.hold import Hold
 from coord._features.locks.hold_state import HoldState, request_of, state_of
 from coord._features.locks.lock import Lock, new_request
@@ -29,7 +30,6 @@ from coord._features.running.seen import RunLosses
 from coord._logs.logs import Log
 from coord._records.job_keys import ended_paths
 from coord._records.job_record import DONE, RunRecord
-from coord._records.names import shown_job
 from coord.errors import Conflict, CoordError, LockLost, NotHeld, OutcomeUnknown, QueueFull, Unavailable
 
 _log = Log("coord.jobs")

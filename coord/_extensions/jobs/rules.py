@@ -7,13 +7,14 @@ its own and reads no clock.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import cache
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from coord._features.jobs import successes
-from coord._features.jobs.key_history import KeyUse
-from coord._features.jobs.records import (
+from coord._consensus.names import shown_job
+from coord._extensions.jobs import successes
+from coord._extensions.jobs.key_history import KeyUse
+from coord._extensions.jobs.records import (
     DONE,
     FAILED,
     GIVEN_UP,
@@ -26,13 +27,13 @@ from coord._features.jobs.records import (
     record_path,
 )
 from coord._records.job_attempts import stored_error, stored_traceback
-from coord._records.job_keys import backfill_path, is_backfill_path, retry_path
+from coord._records.job_keys import backfill_path, retry_path
 from coord._records.job_pause import pause_path, pause_scopes, read_pause
-from coord._records.job_record import DETAILS, RunRecord
+from coord._records.job_record import RunRecord
 from coord._records.job_state import position_of, read_run
 from coord._records.job_summary import summarize
 from coord._records.job_trigger import Trigger
-from coord._records.names import shown_job
+from coord._records.update import Put, Update
 
 if TYPE_CHECKING:
     from coord._features.calls.config_writes import Entry
@@ -51,30 +52,6 @@ _BACKOFF_SECONDS_MAX = 3600.0
 #: The TTL of the answer to a trigger, in case its requester has died.
 _ANSWER_SECONDS = 120.0
 _CRASHED = "interrupted: the worker died or lost the job's lock"
-
-
-class Put(NamedTuple):
-    key: str
-    value: Any
-    ttl: float | None = None
-
-
-class Update(NamedTuple):
-    """A transaction on the config map."""
-
-    #: The revisions that config keys must have; 0 means absent.
-    revisions: dict[str, int]
-    puts: list[Put]
-    deletes: Sequence[str] = ()
-
-    def without_details(self) -> Update:
-        """Return the update without tracebacks, earlier attempts and the key of the latest backfill."""
-        puts = [
-            put._replace(value=RunRecord(put.value).without(*DETAILS).stored) if isinstance(put.value, dict) else put
-            for put in self.puts
-            if not is_backfill_path(put.key)
-        ]
-        return self._replace(puts=puts)
 
 
 def answer_trigger(trigger: Trigger, **fields: object) -> Update:
@@ -103,11 +80,11 @@ class Period(NamedTuple):
     backoff: bool = False
     #: A triggered run starts despite a pause, a retry delay and `attempts`.
     trigger: Trigger | None = None
-    #: Whether the period key is a due time. See `coord._features.jobs.successes`.
+    #: Whether the period key is a due time. See `coord._extensions.jobs.successes`.
     is_scheduled: bool = False
     #: Whether the period has a lock of its own, so that other periods may run beside it.
     has_own_lock: bool = False
-    #: Whether an attempt may continue after an outage. See `coord._features.jobs.resumption`.
+    #: Whether an attempt may continue after an outage. See `coord._extensions.jobs.resumption`.
     is_resumable: bool = False
     #: The time after which a schedule's timer starts no attempt. Only for display.
     grace_end: float = math.inf

@@ -1,6 +1,6 @@
 """The `coordinator.schedule(...)` decorator, which runs a `once` job from a built-in timer.
 
-`coord._features.jobs.timer` starts the runs, and `coord._features.jobs.turn` decides when.
+`coord._extensions.jobs.timer` starts the runs, and `coord._extensions.jobs.turn` decides when.
 """
 
 from __future__ import annotations
@@ -11,16 +11,16 @@ from datetime import datetime, timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from coord._extensions.jobs.controls import SCHEDULE_NAMES
+from coord._extensions.jobs.definition import DECLARED, Schedule
+from coord._extensions.jobs.invocation import JOB_NAMES
+from coord._extensions.jobs.once import JobDecorator, execute
+from coord._extensions.jobs.records import JobRun, check_flag
+from coord._extensions.jobs.sets.definition import SETS, SetDefinition
+from coord._extensions.jobs.timer import TIMER, refresh
 from coord._features.callables import Decorated
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.elections.redeclared import Declaration
-from coord._features.jobs.controls import SCHEDULE_NAMES
-from coord._features.jobs.definition import DECLARED, Schedule
-from coord._features.jobs.invocation import JOB_NAMES
-from coord._features.jobs.once import JobDecorator, execute
-from coord._features.jobs.records import JobRun, check_flag
-from coord._features.jobs.sets.definition import SETS, SetDefinition
-from coord._features.jobs.timer import TIMER, refresh
 from coord._features.usage.arguments import NAME_BYTES_MAX, check_name
 from coord.errors import ConfigurationError
 

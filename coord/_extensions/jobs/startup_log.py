@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from itertools import islice
 
-from coord._features.jobs.turn import Turn
+from coord._extensions.jobs.turn import Turn
 from coord._logs.logs import Log
 
 _log = Log("coord.jobs")

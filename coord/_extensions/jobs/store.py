@@ -14,18 +14,19 @@ from typing import Any, Protocol
 from coord._client.loop import Loop
 from coord._consensus.machine import commands
 from coord._consensus.machine.job_selection import RECENT
+from coord._consensus.names import job_lock, job_of_lock
 from coord._durations import time_left
+from coord._extensions.jobs.cleanup import commit_start, only_host
+from coord._extensions.jobs.rules import Period
+from coord._extensions.jobs.selection import select_records
 from coord._features.calls.caller import Caller
 from coord._features.calls.config_writes import Entry, entry_of
 from coord._features.calls.revocation import revoke
 from coord._features.config.config_map import ConfigMap, Transaction, changes_of
-from coord._features.jobs.cleanup import commit_start, only_host
-from coord._features.jobs.rules import Period, Update
-from coord._features.jobs.selection import select_records
 from coord._features.locks.hold import Hold
 from coord._logs.logs import Log
 from coord._records.job_state import JobHolder, holders_by_job
-from coord._records.names import job_lock, job_of_lock
+from coord._records.update import Update
 from coord._reporting.job_index import job_holder
 from coord.errors import CoordError, Moved, QuotaExceeded
 

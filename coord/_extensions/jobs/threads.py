@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import closing
 
 from coord._client.loop import Loop
-from coord._platform.threads import Task
+from coord._concurrency.threads import Task
 
 
 def start_thread(loop: Loop, name: str, work: Task) -> None:

@@ -22,30 +22,30 @@ from functools import partial
 from coord._client.loop import Loop
 from coord._client.stop_state import StopPhase
 from coord._consensus.machine.records import KeyRecord
+from coord._consensus.names import set_of, shown_job
+from coord._extensions.jobs.batching import Batcher
+from coord._extensions.jobs.check import Finding, ScheduleCheck, Step
+from coord._extensions.jobs.crowding import has_room, longest_wait
+from coord._extensions.jobs.definition import DECLARED, Schedule
+from coord._extensions.jobs.listing import serving_workers
+from coord._extensions.jobs.order import NO_PENALTY
+from coord._extensions.jobs.plan import parse
+from coord._extensions.jobs.presence import Announcer, Differences, HeldLocks, Roster
+from coord._extensions.jobs.records import RETRY_DELAYS
+from coord._extensions.jobs.sets.definition import SETS
+from coord._extensions.jobs.sets.feed import Feed
+from coord._extensions.jobs.startup_log import StartupLog
+from coord._extensions.jobs.store import CoordinatorStore
+from coord._extensions.jobs.threads import start_thread
+from coord._extensions.jobs.turn import State, Turn
+from coord._extensions.jobs.undeclared import UndeclaredTimetables
+from coord._extensions.jobs.withdrawals import Withdrawals
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.config.followed import Followed, value_of
-from coord._features.jobs.batching import Batcher
-from coord._features.jobs.check import Finding, ScheduleCheck, Step
-from coord._features.jobs.crowding import has_room, longest_wait
-from coord._features.jobs.definition import DECLARED, Schedule
-from coord._features.jobs.listing import serving_workers
-from coord._features.jobs.order import NO_PENALTY
-from coord._features.jobs.plan import parse
-from coord._features.jobs.presence import Announcer, Differences, HeldLocks, Roster
-from coord._features.jobs.records import RETRY_DELAYS
-from coord._features.jobs.sets.definition import SETS
-from coord._features.jobs.sets.feed import Feed
-from coord._features.jobs.startup_log import StartupLog
-from coord._features.jobs.store import CoordinatorStore
-from coord._features.jobs.threads import start_thread
-from coord._features.jobs.turn import State, Turn
-from coord._features.jobs.undeclared import UndeclaredTimetables
-from coord._features.jobs.withdrawals import Withdrawals
 from coord._features.locks.hold import Hold
 from coord._logs.logs import Log
 from coord._records.job_items import ANNOUNCED
 from coord._records.job_trigger import TRIGGERS, Trigger, read_trigger, triggered_job
-from coord._records.names import set_of, shown_job
 from coord._records.timetable import SERVING, period_key
 from coord._records.work import Work
 from coord.errors import CoordError

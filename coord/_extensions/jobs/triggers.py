@@ -11,18 +11,18 @@ from contextlib import suppress
 from datetime import datetime
 from typing import Any
 
-from coord._features.jobs.listing import serving_workers
-from coord._features.jobs.records import DONE, RUNNING, record_path
-from coord._features.jobs.rules import Put, Update
-from coord._features.jobs.sets.store import completed_dues, find_item
-from coord._features.jobs.store import JobStore
-from coord._features.jobs.successes import due_of
+from coord._consensus.names import item_of, set_of, shown_job
+from coord._extensions.jobs.listing import serving_workers
+from coord._extensions.jobs.records import DONE, RUNNING, record_path
+from coord._extensions.jobs.sets.store import completed_dues, find_item
+from coord._extensions.jobs.store import JobStore
+from coord._extensions.jobs.successes import due_of
 from coord._records.job_attempts import Attempt, attempts_in
 from coord._records.job_record import RunRecord
 from coord._records.job_state import read_run
 from coord._records.job_summary import INTERRUPTED
 from coord._records.job_trigger import new_trigger_path, trigger_fields
-from coord._records.names import item_of, set_of, shown_job
+from coord._records.update import Put, Update
 from coord.errors import ConfigurationError, CoordError, ErrorKind, OutcomeUnknown, with_kind
 
 #: Seconds to wait for a worker to start the run, and for a worker that has just started to list its schedules.

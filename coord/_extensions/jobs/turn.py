@@ -16,20 +16,20 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from coord._client.loop import Loop
+from coord._concurrency.threads import Task
+from coord._consensus.names import set_of, shown_job
+from coord._extensions.jobs.check import STUCK_MAX, Finding, PastRuns, ReportFilter, ScheduleCheck, Step
+from coord._extensions.jobs.definition import Schedule
+from coord._extensions.jobs.order import NO_PENALTY, RECYCLING_PENALTY, Place
+from coord._extensions.jobs.presence import Roster
 from coord._features.calls.caller import CallerVar
 from coord._features.config.followed import Followed, value_of
-from coord._features.jobs.check import STUCK_MAX, Finding, PastRuns, ReportFilter, ScheduleCheck, Step
-from coord._features.jobs.definition import Schedule
-from coord._features.jobs.order import NO_PENALTY, RECYCLING_PENALTY, Place
-from coord._features.jobs.presence import Roster
 from coord._logs.logs import Log
 from coord._logs.warn_once import WarnOnce
-from coord._platform.threads import Task
 from coord._process.server import admits_run, is_due_for_recycling
 from coord._records.job_keys import retry_path
 from coord._records.job_pause import pause_path, pause_scopes, read_pause
 from coord._records.job_trigger import Trigger
-from coord._records.names import set_of, shown_job
 from coord._records.timetable import period_key
 
 _log = Log("coord.jobs")

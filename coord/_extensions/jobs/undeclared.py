@@ -10,13 +10,13 @@ from contextlib import suppress
 from functools import partial
 
 from coord._client.loop import Loop
+from coord._consensus.names import has_item, shown_job
+from coord._extensions.jobs.plan import StoredTimetable, key_ttl
+from coord._extensions.jobs.presence import Roster
+from coord._extensions.jobs.threads import start_thread
 from coord._features.calls.caller import Caller
 from coord._features.config.config_map import ConfigMap
-from coord._features.jobs.plan import StoredTimetable, key_ttl
-from coord._features.jobs.presence import Roster
-from coord._features.jobs.threads import start_thread
 from coord._logs.logs import Log
-from coord._records.names import has_item, shown_job
 from coord._records.schedule_summary import declared_in, read_schedule
 from coord._records.timetable import SCHEDULES, SERVING
 from coord.errors import Conflict, CoordError

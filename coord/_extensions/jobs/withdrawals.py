@@ -6,10 +6,10 @@ from collections.abc import Callable
 from functools import partial
 
 from coord._client.loop import Loop
-from coord._features.jobs.check import ReportFilter
-from coord._features.jobs.definition import Schedule, forget_timetables
-from coord._features.jobs.store import CoordinatorStore
-from coord._features.jobs.threads import start_thread
+from coord._extensions.jobs.check import ReportFilter
+from coord._extensions.jobs.definition import Schedule, forget_timetables
+from coord._extensions.jobs.store import CoordinatorStore
+from coord._extensions.jobs.threads import start_thread
 from coord._logs.logs import Log
 from coord.errors import AuthenticationError, CoordError
 

@@ -10,16 +10,16 @@ from typing import TYPE_CHECKING, Any, cast
 from urllib.parse import quote
 from weakref import WeakSet
 
+from coord._concurrency.threads import copy_error
 from coord._consensus.machine import commands
 from coord._consensus.machine.values import decode_value, encode_value
 from coord._durations import time_left
+from coord._extensions.recipes.reconciler import Command, Reconciler, deadline_of, seconds_left
 from coord._features.calls.caller import Caller, CallerVar, HasCaller, caller_of
 from coord._features.config.config_map import ConfigMap
-from coord._features.recipes.reconciler import Command, Reconciler, deadline_of, seconds_left
 from coord._features.running.enclosing import full_timeouts
 from coord._features.usage.arguments import NAME_BYTES_MAX, check_name
 from coord._platform.statements import InterruptSafeCondition
-from coord._platform.threads import copy_error
 from coord.errors import AlreadyHeld, ConfigurationError, Conflict, NotHeld, OutcomeUnknown, Unavailable
 
 if TYPE_CHECKING:

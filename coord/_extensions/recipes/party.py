@@ -10,16 +10,16 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, unquote
 
 from coord._client.watches import PUT, Event, Watch
+from coord._concurrency.threads import copy_error
 from coord._consensus.machine import commands
 from coord._consensus.machine.records import KeyChange, KeyRecord
 from coord._consensus.machine.values import Value, decode_value, encode_value
+from coord._extensions.recipes.reconciler import Command, Reconciler
 from coord._features.calls.caller import Caller, CallerVar, HasCaller, caller_of
 from coord._features.config import reads
 from coord._features.config.watching import WatchOptions, await_current_keys, watch_keys
-from coord._features.recipes.reconciler import Command, Reconciler
 from coord._features.usage.arguments import NAME_BYTES_MAX, check_name
 from coord._features.usage.callbacks import check_ignored, check_sync
-from coord._platform.threads import copy_error
 from coord.errors import ConfigurationError, CoordError, OutcomeUnknown
 
 if TYPE_CHECKING:

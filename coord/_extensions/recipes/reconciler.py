@@ -14,6 +14,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from coord._client.proposals import Maker
+from coord._concurrency.threads import BRIEF_WAIT_SECONDS, copy_error
 from coord._consensus.machine import replies
 from coord._consensus.wire.frame import may_be_same_group
 from coord._durations import time_left
@@ -23,7 +24,6 @@ from coord._features.config.config_map import ConfigMap
 from coord._features.locks.closing import wait_for_update
 from coord._logs.logs import Log
 from coord._platform.statements import InterruptSafeCondition
-from coord._platform.threads import BRIEF_WAIT_SECONDS, copy_error
 from coord.errors import CoordError, OutcomeUnknown
 
 if TYPE_CHECKING:

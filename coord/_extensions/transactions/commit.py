@@ -14,15 +14,15 @@ from functools import partial
 from coord._consensus.machine import commands, fields, replies
 from coord._consensus.machine.commands import Command
 from coord._consensus.machine.transaction_table import ABORTED, COMMITTED, INTENT
+from coord._extensions.transactions.ending import Ending
+from coord._extensions.transactions.interruption import RESOLVE_SECONDS
+from coord._extensions.transactions.ledger import ledger_of
+from coord._extensions.transactions.participants.base import BEST_EFFORT, MARKABLE, RECOVERABLE
+from coord._extensions.transactions.participants.driver_errors import is_transient_for_participant
+from coord._extensions.transactions.records import TransactionRecords
+from coord._extensions.transactions.recovery import Branch, is_due
 from coord._features.calls.caller import Caller
 from coord._features.calls.config_writes import outcome
-from coord._features.transactions.ending import Ending
-from coord._features.transactions.interruption import RESOLVE_SECONDS
-from coord._features.transactions.ledger import ledger_of
-from coord._features.transactions.participants.base import BEST_EFFORT, MARKABLE, RECOVERABLE
-from coord._features.transactions.participants.driver_errors import is_transient_for_participant
-from coord._features.transactions.records import TransactionRecords
-from coord._features.transactions.recovery import Branch, is_due
 from coord._logs.logs import Log
 from coord._platform.interrupts import ignoring, reraise_interrupt
 from coord.errors import (

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import ExitStack
 
-from coord._features.transactions.participants.base import Participant
+from coord._extensions.transactions.participants.base import Participant
 from coord.errors import TransactionAborted
 
 

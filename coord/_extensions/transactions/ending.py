@@ -13,10 +13,10 @@ from contextlib import ExitStack
 from enum import Enum, auto
 from functools import partial
 
-from coord._features.transactions.commit_hooks import run_commit_hooks
-from coord._features.transactions.interruption import Interruption, as_interrupt
-from coord._features.transactions.participants.base import RECOVERABLE
-from coord._features.transactions.recovery import Branch
+from coord._extensions.transactions.commit_hooks import run_commit_hooks
+from coord._extensions.transactions.interruption import Interruption, as_interrupt
+from coord._extensions.transactions.participants.base import RECOVERABLE
+from coord._extensions.transactions.recovery import Branch
 from coord._logs.logs import Log
 from coord.errors import ClosedError
 

@@ -14,9 +14,9 @@ from coord._consensus.machine.transaction_rows import PAGE_ROWS, Row
 from coord._consensus.machine.transaction_table import FORGOTTEN, IN_DOUBT, UNDECIDED
 from coord._consensus.wire.owner_names import shown
 from coord._durations import time_left
+from coord._extensions.transactions.ledger import ledger_of
 from coord._features.calls.caller import Caller
 from coord._features.calls.config_writes import outcome
-from coord._features.transactions.ledger import ledger_of
 from coord.errors import CoordError
 
 

@@ -16,13 +16,13 @@ from coord._client.loop import Loop
 from coord._consensus.machine import commands
 from coord._consensus.machine.transaction_table import ABORTED, COMMITTED, FORGOTTEN, IN_DOUBT, INTENT
 from coord._consensus.security.permissions import TRANSACTIONS
+from coord._extensions.transactions.participants.base import FORMAT_ID, MARKABLE, MarkableParticipant, Participant, Xid
+from coord._extensions.transactions.records import TransactionRecords, TransactionStatus
+from coord._extensions.transactions.resource import Resource
 from coord._features.calls.caller import Caller
 from coord._features.locks.hold import Hold
 from coord._features.locks.hold_state import state_of
 from coord._features.locks.lock import Lock, optional
-from coord._features.transactions.participants.base import FORMAT_ID, MARKABLE, MarkableParticipant, Participant, Xid
-from coord._features.transactions.records import TransactionRecords, TransactionStatus
-from coord._features.transactions.resource import Resource
 from coord._logs.logs import Log, clean_up
 from coord._logs.warn_once import WarnOnce
 from coord._text.strings import plain

@@ -13,19 +13,19 @@ from coord._consensus.machine.commands import fits
 from coord._consensus.machine.transaction_table import ABORTED, COMMITTED, FORGOTTEN, IN_DOUBT, INTENT
 from coord._consensus.security.permissions import TRANSACTIONS
 from coord._durations import in_seconds
-from coord._features.calls.caller import Caller
-from coord._features.transactions.participants.adapt import Mode, check_mode
-from coord._features.transactions.participants.base import BEST_EFFORT
-from coord._features.transactions.records import TransactionRecords, TransactionStatus
-from coord._features.transactions.recovery import Branch, RecoveryRunner, check_name, connected
-from coord._features.transactions.resource import Resource
-from coord._features.transactions.three_phase_participant import (
+from coord._extensions.transactions.participants.adapt import Mode, check_mode
+from coord._extensions.transactions.participants.base import BEST_EFFORT
+from coord._extensions.transactions.records import TransactionRecords, TransactionStatus
+from coord._extensions.transactions.recovery import Branch, RecoveryRunner, check_name, connected
+from coord._extensions.transactions.resource import Resource
+from coord._extensions.transactions.three_phase_participant import (
     BLOCKED,
     ID,
     ThreePhaseParticipant,
     status_at,
     unfinished_at,
 )
+from coord._features.calls.caller import Caller
 from coord._features.usage.callbacks import check_sync
 from coord._logs.logs import Log
 from coord._member.replica import Replica

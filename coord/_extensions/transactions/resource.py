@@ -7,9 +7,9 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass, field
 from typing import Any
 
-from coord._features.transactions.participants.adapt import Mode, adapt, is_in_use
-from coord._features.transactions.participants.base import Participant
-from coord._features.transactions.pools import PoolFinder
+from coord._extensions.transactions.participants.adapt import Mode, adapt, is_in_use
+from coord._extensions.transactions.participants.base import Participant
+from coord._extensions.transactions.pools import PoolFinder
 from coord._features.usage.callbacks import check_result
 from coord._platform.modules import loaded_class
 from coord.errors import ConfigurationError

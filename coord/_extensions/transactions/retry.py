@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from coord._extensions.transactions.participants.driver_errors import is_transient
+from coord._extensions.transactions.transaction import DistributedTransaction, may_have_committed, refusal_of
 from coord._features.calls.caller import Caller
 from coord._features.running import lost_terms
-from coord._features.transactions.participants.driver_errors import is_transient
-from coord._features.transactions.transaction import DistributedTransaction, may_have_committed, refusal_of
 from coord._features.usage.arguments import check_number
 from coord._features.usage.callbacks import check_result, check_sync
 from coord._logs.logs import Log

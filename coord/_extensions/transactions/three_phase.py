@@ -9,24 +9,24 @@ from functools import partial
 from types import TracebackType
 from typing import Any, NoReturn, TypeVar
 
+from coord._concurrency.threads import Waiter
 from coord._consensus.machine.values import Value, decode_value, encode_value
 from coord._consensus.paxos.commit_protocol import RECORDS_MAX
 from coord._consensus.paxos.operations import VALUE_BYTES_MAX
 from coord._consensus.paxos.three_phase import ABORT, COMMIT, VOTED_NO, YES
 from coord._durations import in_seconds
+from coord._extensions.register import check_frames
+from coord._extensions.transactions.ending import Ending
+from coord._extensions.transactions.interruption import RESOLVE_SECONDS
+from coord._extensions.transactions.ledger import ledger_of
+from coord._extensions.transactions.participants.adapt import adapt
+from coord._extensions.transactions.recovery import Branch, check_name
+from coord._extensions.transactions.registry import Transactions, is_registered
+from coord._extensions.transactions.three_phase_participant import branch_id, is_retryable, require_recoverable
 from coord._features.calls.caller import Caller
-from coord._features.register import check_frames
-from coord._features.transactions.ending import Ending
-from coord._features.transactions.interruption import RESOLVE_SECONDS
-from coord._features.transactions.ledger import ledger_of
-from coord._features.transactions.participants.adapt import adapt
-from coord._features.transactions.recovery import Branch, check_name
-from coord._features.transactions.registry import Transactions, is_registered
-from coord._features.transactions.three_phase_participant import branch_id, is_retryable, require_recoverable
 from coord._logs.logs import Log, clean_up
 from coord._member.replica import Replica
 from coord._platform.interrupts import reraise_interrupt
-from coord._platform.threads import Waiter
 from coord._text.strings import plain
 from coord.errors import (
     ConfigurationError,

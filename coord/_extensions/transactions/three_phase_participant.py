@@ -16,12 +16,12 @@ from coord._client.loop import Loop
 from coord._consensus.machine.transaction_table import FORGOTTEN, UNDECIDED
 from coord._consensus.machine.values import decode_value
 from coord._consensus.paxos.three_phase import ABORT, COMMIT, VOTED_NO
-from coord._features.transactions.participants.adapt import Mode, adapt
-from coord._features.transactions.participants.base import RECOVERABLE
-from coord._features.transactions.participants.driver_errors import is_transient_for_participant
-from coord._features.transactions.records import TransactionStatus
-from coord._features.transactions.recovery import Branch, connected
-from coord._features.transactions.resource import Resource
+from coord._extensions.transactions.participants.adapt import Mode, adapt
+from coord._extensions.transactions.participants.base import RECOVERABLE
+from coord._extensions.transactions.participants.driver_errors import is_transient_for_participant
+from coord._extensions.transactions.records import TransactionStatus
+from coord._extensions.transactions.recovery import Branch, connected
+from coord._extensions.transactions.resource import Resource
 from coord._features.usage.callbacks import check_result
 from coord._logs.logs import Log
 from coord._member.replica import member_of

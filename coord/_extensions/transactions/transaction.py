@@ -10,15 +10,15 @@ from types import TracebackType
 from typing import Any, TypeVar
 
 from coord._consensus.machine.commands import BRANCHES_MAX
+from coord._extensions.transactions.commit import Commit
+from coord._extensions.transactions.participants.adapt import Mode, adapt
+from coord._extensions.transactions.participants.base import MARKABLE
+from coord._extensions.transactions.records import TransactionRecords
+from coord._extensions.transactions.recovery import Branch, check_name
+from coord._extensions.transactions.registry import Transactions, warn_if_unattended
 from coord._features.calls.caller import Caller
 from coord._features.config.config_map import ConfigMap, Transaction, changes_of
 from coord._features.running.enclosing import full_timeouts
-from coord._features.transactions.commit import Commit
-from coord._features.transactions.participants.adapt import Mode, adapt
-from coord._features.transactions.participants.base import MARKABLE
-from coord._features.transactions.records import TransactionRecords
-from coord._features.transactions.recovery import Branch, check_name
-from coord._features.transactions.registry import Transactions, warn_if_unattended
 from coord._logs.logs import Log
 from coord.errors import ConfigurationError, Conflict, CoordError, ForkedError, HeuristicMixed, QueueFull, Unavailable
 

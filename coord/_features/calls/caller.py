@@ -18,18 +18,19 @@ from coord._client.loop import Loop
 from coord._client.proposals import EXPIRED, WITHDRAWN, Maker
 from coord._client.stop_state import StopPhase
 from coord._client.view import ConfigReader, ConsensusView, GroupView, timeout_error
+from coord._concurrency.threads import copy_error
 from coord._consensus.machine.commands import WINDOW
 from coord._durations import deadline_after, in_seconds, remainder, whole_wait
 from coord._features.calls import steps
 from coord._features.calls.config_writes import check_max_age, check_revision
 from coord._features.calls.status import Status
 from coord._features.running import lost_terms
+from coord._features.running.background import BackgroundWork
+from coord._lifecycle.lifecycle import Lifecycle, State
+from coord._lifecycle.serving import Serving
 from coord._platform import forks
 from coord._platform.clock import clock
 from coord._platform.statements import InterruptSafeCondition
-from coord._platform.threads import copy_error
-from coord._process.coordinators.lifecycle import Lifecycle, State
-from coord._process.coordinators.serving import Serving
 from coord.errors import (
     ClosedError,
     CoordError,
@@ -133,6 +134,8 @@ class Caller:
         self.serving = Serving()
         #: The application has declared a schedule, a leader hook or a shard function.
         self.declares_work = False
+        #: Returns the work that a stop ends. `Coordinator` sets this.
+        self.background_work: Callable[[], list[BackgroundWork]] = list
         self._reset()
 
     def rename(self, name: str, owner: str) -> None:
@@ -177,7 +180,7 @@ class Caller:
 
         activity: names the work, such as "election 'leader'", if it must run even when the application makes no calls.
             A forked child attaches in the background for such work.
-        served: the work runs only in a process that serves. See `coord._process.coordinators.serving`.
+        served: the work runs only in a process that serves. See `coord._lifecycle.serving`.
         """
         self.declares_work |= served
         if self.has_started:

@@ -14,10 +14,10 @@ from coord._client.moved import moved
 from coord._consensus.machine import commands, fields, replies
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.values import Value, decode_value, encode_value
+from coord._consensus.names import ELECTION, shown_lock
 from coord._consensus.security.permissions import not_allowed
 from coord._durations import in_seconds
 from coord._features.running.recording import record_loss
-from coord._records.names import ELECTION, shown_lock
 from coord.errors import (
     Conflict,
     CoordError,

@@ -25,6 +25,7 @@ from coord._client.view import (
     too_stale,
 )
 from coord._client.watches import Event, Watch
+from coord._concurrency.threads import is_awaited
 from coord._consensus.machine.commands import HANDED_OVER
 from coord._consensus.machine.history import InitialEvents
 from coord._consensus.machine.records import PUT, KeyChange, KeyRecord
@@ -38,7 +39,6 @@ from coord._logs.warn_once import WarnOnce
 from coord._member import queries
 from coord._member.local_copy import FIRST_COPY_SECONDS, LocalCopy
 from coord._platform.gil import yield_gil
-from coord._platform.threads import is_awaited
 from coord._reporting.sessions import session_rows
 from coord.errors import Compacted, CoordError, Unavailable
 

@@ -7,6 +7,7 @@ from functools import cached_property, partial
 from typing import TypeVar
 
 from coord._client.view import Answered, ConsensusView, Later, timeout_error
+from coord._concurrency.threads import copy_error
 from coord._consensus.machine import transaction_rows
 from coord._consensus.machine.commands import HANDED_OVER
 from coord._consensus.paxos.operations import UNSENT, RegisterCall
@@ -16,7 +17,6 @@ from coord._features.running import lost_terms
 from coord._member import queries
 from coord._member.membership_requests import MembershipRequest
 from coord._member.replica import Replica, member_of
-from coord._platform.threads import copy_error
 from coord._reporting.group_facts import GroupFacts
 from coord._reporting.member_problems import why_no_commit
 from coord.errors import CoordError, IdentityError, MembershipError, OutcomeUnknown, Unavailable

@@ -41,6 +41,7 @@ from coord._client.view import (
     too_stale,
 )
 from coord._client.watches import Watch
+from coord._concurrency.threads import copy_error
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.commands import KEY_BYTES_MAX
 from coord._consensus.machine.config_store import ConfigStore
@@ -74,7 +75,6 @@ from coord._features.calls.looks import Look, is_long
 from coord._features.running import lost_terms
 from coord._logs.logs import Log
 from coord._member.membership_requests import FORCE, LEARNER
-from coord._platform.threads import copy_error
 from coord._reporting.group_facts import GroupFacts
 from coord._text.strings import common_prefix, plain
 from coord.errors import (
@@ -91,7 +91,7 @@ from coord.errors import (
 
 if TYPE_CHECKING:
     from coord._client.loop import Loop
-    from coord._platform.event_loops import TaskWaiter
+    from coord._concurrency.event_loops import TaskWaiter
 
 T = TypeVar("T")
 

@@ -18,9 +18,9 @@ from coord._client.loop import Loop
 from coord._client.proposals import EXPIRED, WITHDRAWN, Maker, Proposal
 from coord._client.reads import Read
 from coord._client.view import ConsensusView
+from coord._concurrency.threads import Waiter, copy_error
 from coord._consensus.machine.replies import DENIED, intent_in
 from coord._features.running import lost_terms
-from coord._platform.threads import Waiter, copy_error
 from coord.errors import CoordError
 
 

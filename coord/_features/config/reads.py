@@ -21,7 +21,7 @@ from coord._features.calls.config_writes import check_max_age
 from coord._features.calls.remote_view import RemoteView
 from coord._features.locks import blocks
 from coord._features.running.enclosing import is_inside_block, is_inside_work
-from coord._process.coordinators.lifecycle import State
+from coord._lifecycle.lifecycle import State
 from coord.errors import ErrorKind, PermanentError, TooStale, Unavailable, kind_of
 
 _Seconds = float | timedelta | None

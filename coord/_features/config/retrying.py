@@ -9,10 +9,10 @@ from functools import partial
 from typing import Any, NamedTuple, Protocol
 
 from coord._client.loop import Loop
+from coord._concurrency.threads import Dispatcher, copy_error
 from coord._features.calls.caller import Caller, CallerVar
 from coord._logs.logs import Log
 from coord._platform import forks
-from coord._platform.threads import Dispatcher, copy_error
 from coord._process import delayed
 from coord.errors import ClosedError, CoordError, ErrorKind, PermanentError, RetryableError, kind_of
 

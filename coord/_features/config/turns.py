@@ -15,10 +15,10 @@ from functools import partial
 from typing import Any, TypeVar
 
 from coord._client.loop import Loop
+from coord._concurrency.threads import Waiter
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.calls.steps import ResponseWaiter, Steps, WaitStep, run
 from coord._features.running import lost_terms
-from coord._platform.threads import Waiter
 from coord.errors import CoordError, Unavailable
 
 T = TypeVar("T")

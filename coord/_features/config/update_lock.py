@@ -6,6 +6,7 @@ from collections.abc import Generator
 from contextlib import closing
 from typing import Any
 
+from coord._consensus.names import update_lock
 from coord._features.calls.caller import Caller
 from coord._features.calls.steps import Steps, WaitStep, run
 from coord._features.config.turns import STALL_SECONDS, Turn
@@ -14,7 +15,6 @@ from coord._features.locks.lost_waits import guarded
 from coord._features.running import lost_terms
 from coord._features.running.enclosing import call_for
 from coord._logs.logs import blocking_logger
-from coord._records.names import update_lock
 from coord.errors import CoordError
 
 _log = blocking_logger("coord.config")

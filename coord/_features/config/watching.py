@@ -17,6 +17,8 @@ from typing import Any, NamedTuple, Protocol, cast
 from coord._client.loop import Loop
 from coord._client.view import GroupView
 from coord._client.watches import Event, Watch, has_unread_changes, on_exit
+from coord._concurrency.callback_scope import call_in_scope
+from coord._concurrency.threads import Dispatcher, RunningCallback, Task, Waitable, attempt
 from coord._consensus.machine import commands
 from coord._consensus.machine.records import KeyChange
 from coord._consensus.machine.values import decode_value
@@ -32,8 +34,6 @@ from coord._features.usage import misuse
 from coord._features.usage.callbacks import check_ignored, check_sync
 from coord._logs.logs import blocking_logger
 from coord._platform import forks
-from coord._platform.callback_scope import call_in_scope
-from coord._platform.threads import Dispatcher, RunningCallback, Task, Waitable, attempt
 from coord._text.strings import plain
 from coord.errors import ClosedError, CoordError, ForkedError, PermanentError, Unavailable
 

@@ -27,6 +27,7 @@ from coord._client.lease import JEOPARDY, Lease
 from coord._client.lease import SUSPENDED as LEASE_SUSPENDED
 from coord._client.lock_request import GRANTED, HELD, OVER, WAITING, LockRequest
 from coord._client.loop import Loop
+from coord._concurrency.threads import BRIEF_WAIT_SECONDS, copy_error
 from coord._consensus.machine.commands import PRIORITY_MAX
 from coord._features.elections.leadership import SUSPENDED, Leadership, calls_of, may_work
 from coord._features.elections.stuck import StuckWork
@@ -37,7 +38,6 @@ from coord._logs.logs import Log
 from coord._platform.green_threads import is_gevent_patched
 from coord._platform.scopes import Scope
 from coord._platform.statements import InterruptSafeCondition
-from coord._platform.threads import BRIEF_WAIT_SECONDS, copy_error
 from coord.errors import CoordError, Moved, Unavailable
 
 _log = Log("coord.locks")

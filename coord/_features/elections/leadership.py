@@ -21,6 +21,8 @@ from typing import Any
 from coord._client.lock_request import LockRequest
 from coord._client.loop import Loop
 from coord._client.view import GroupView, LeaderInfo
+from coord._concurrency.callback_scope import call_in_scope
+from coord._concurrency.threads import Bell, copy_error
 from coord._consensus.machine import replies
 from coord._consensus.machine.commands import LOCK_VALUE_BYTES_MAX
 from coord._consensus.machine.values import decode_value, encode_value
@@ -34,8 +36,6 @@ from coord._features.usage.arguments import timeout_seconds
 from coord._features.usage.callbacks import check_ignored, check_sync
 from coord._logs.logs import Log
 from coord._platform import forks
-from coord._platform.callback_scope import call_in_scope
-from coord._platform.threads import Bell, copy_error
 from coord.errors import (
     ClosedError,
     ConfigurationError,
@@ -151,8 +151,8 @@ class Leadership(Hold):
         This is the asyncio version of `stopping.wait`, for a function with `cancel_after`.
         """
         seconds = timeout_seconds(timeout, self._caller.default_timeout)
-        with forks.importing("coord._platform.event_loops"):  # `import coord` must not import asyncio
-            from coord._platform.event_loops import TaskWaiter
+        with forks.importing("coord._concurrency.event_loops"):  # `import coord` must not import asyncio
+            from coord._concurrency.event_loops import TaskWaiter
         stopping = self.stopping
         waiter = TaskWaiter()
         with self._state.stopping.listening(partial(waiter.done, None)):

@@ -13,13 +13,13 @@ from typing import NamedTuple
 from coord._client.loop import Loop
 from coord._client.view import HoldName
 from coord._consensus.machine.lock_table import HoldRecord
+from coord._consensus.names import ELECTION, ELECTION_NAME_BYTES_MAX, election_lock
 from coord._consensus.storage import liveness
 from coord._consensus.wire.owner_names import shown
 from coord._durations import deadline_after, time_left
 from coord._features.calls.caller import Caller
 from coord._features.usage.arguments import check_name
-from coord._platform import process_locks
-from coord._records.names import ELECTION, ELECTION_NAME_BYTES_MAX, election_lock
+from coord._host import process_locks
 from coord.transports.address import Address
 
 #: Takes a lock's name and a timeout, and returns the holders that the group confirms.

@@ -12,9 +12,9 @@ from collections.abc import Callable
 from enum import Enum, auto
 
 from coord._client.loop import Loop
+from coord._concurrency.threads import needs_caller
 from coord._features.elections.leadership import Leadership
 from coord._platform.scopes import Scope
-from coord._platform.threads import needs_caller
 
 #: The maximum duration of one wait with a timeout, in seconds.
 _WAIT_SECONDS_MAX = 1e6

@@ -14,8 +14,8 @@ from coord._client.loop import Loop
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.config.config_map import ConfigMap
 from coord._features.elections.leadership import Leadership
-from coord._features.jobs.stacks import describe, traceback_of
 from coord._features.locks.hold_state import request_of
+from coord._features.stacks import describe, traceback_of
 from coord._logs.logs import Log
 from coord._platform.interrupts import ignoring
 from coord._process.exit_requests import is_clean_exit

@@ -12,12 +12,12 @@ from contextvars import copy_context
 from inspect import isasyncgenfunction, isawaitable
 from typing import Any
 
+from coord._concurrency.callback_scope import call_in_scope, callback_scope
 from coord._features.callables import ignoring_arguments
 from coord._features.elections.leadership import Leadership
 from coord._features.locks.hold_state import state_of
 from coord._features.usage.callbacks import implementation, is_async, name_of
 from coord._features.work import AsyncHook
-from coord._platform.callback_scope import call_in_scope, callback_scope
 
 #: Receives the rest of a function as a hook, and calls that hook when the term ends.
 Suspend = Callable[[Callable[[Leadership], None]], None]

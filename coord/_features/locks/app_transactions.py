@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Protocol
 
+from coord._consensus.names import shown_lock
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.locks.reentry import KeeperSource
-from coord._records.names import shown_lock
 
 
 class AppTransactions(KeeperSource, Protocol):

@@ -19,15 +19,15 @@ from typing import Any, Protocol
 from coord._client.lease import LAPSED, REVOKED, TTL, HoldLease, Lease
 from coord._client.lock_request import HELD, OVER, LockRequest
 from coord._client.loop import Loop
+from coord._concurrency.observed_events import Flag
+from coord._concurrency.threads import BRIEF_WAIT_SECONDS
 from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._consensus.names import shown_lock
 from coord._features.calls.caller import Caller
 from coord._features.running.consequences import BLOCK, Seen
 from coord._features.running.seen import HoldLosses, next_moment
 from coord._features.usage.callbacks import check_ignored
 from coord._logs.logs import Log
-from coord._platform.observed_events import Flag
-from coord._platform.threads import BRIEF_WAIT_SECONDS
-from coord._records.names import shown_lock
 from coord.errors import CoordError, ForkedError, LockLost
 
 _log = Log("coord.locks")

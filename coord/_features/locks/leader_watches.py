@@ -15,13 +15,13 @@ from contextlib import ExitStack
 from functools import partial
 
 from coord._client.stop_state import StopPhase
+from coord._concurrency.threads import Waitable, wake
 from coord._features.calls.caller import Caller
 from coord._features.locks.closing import wait_for_update
 from coord._features.running import lost_terms
 from coord._features.running.enclosing import RunningWork, WorkHold, enclosing_works, shortening_works
 from coord._features.running.recording import record_stopping_seen
 from coord._features.usage import misuse
-from coord._platform.threads import Waitable, wake
 from coord.errors import ClosedError, CoordError, ErrorKind, LeadershipLost, kind_of, with_kind
 
 #: Seconds without an event after which a subscription counts as quiet. After a slow wait, the limit is twice as long,

@@ -22,8 +22,10 @@ from weakref import ref
 from coord._client.lock_request import GRANTED, NEW, REFUSED, WAITING, LockRequest
 from coord._client.stop_state import StopPhase
 from coord._client.view import HoldName, LockFacts
+from coord._concurrency.threads import copy_error
 from coord._consensus.machine import commands
 from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._consensus.names import ELECTION, LOCK_PREFIXES, NameKind, parse_lock
 from coord._consensus.wire.owner_names import shown
 from coord._durations import in_seconds
 from coord._features.callables import Decorated, Name
@@ -39,7 +41,6 @@ from coord._features.locks.hold_state import Phase, request_of, state_of
 from coord._features.locks.lost_waits import guarded
 from coord._features.locks.names import lock_name
 from coord._features.running.recording import record_loss, record_request, record_skip
-from coord._features.signatures import Decorator
 from coord._features.usage import guesses, misuse
 from coord._features.usage.arguments import FOREVER, check_name, check_number, check_ttl, timeout_seconds
 from coord._features.usage.reserved_names import warn_if_reserved
@@ -47,8 +48,6 @@ from coord._platform.clock import clock
 from coord._platform.owners import is_on_event_loop
 from coord._platform.scopes import Scope, calling_frame
 from coord._platform.statements import attach, with_backstop
-from coord._platform.threads import copy_error
-from coord._records.names import ELECTION, LOCK_PREFIXES, NameKind, parse_lock
 from coord.errors import (
     AlreadyHeld,
     ConfigurationError,
@@ -808,7 +807,7 @@ def _check_not_behind_writer(lock: Lock, hold: Hold) -> None:
 
 def locked(
     caller: Caller, name: Name, *, timeout: float | timedelta | None = -1, on_busy: str = "wait", **options: Any
-) -> Decorator[Any]:
+) -> Callable[[Any], Any]:
     """Implement `Coordinator.locked`."""
     if on_busy not in ("wait", "skip", "raise"):
         raise ConfigurationError(f'on_busy={on_busy!r} is invalid. Pass "wait", "skip" or "raise".')

@@ -10,13 +10,13 @@ import os
 from collections.abc import Callable
 from contextlib import closing
 
+from coord._concurrency.threads import Waiter
 from coord._features.calls.caller import Caller
 from coord._features.calls.steps import Steps, WaitStep
 from coord._features.running import lost_terms
 from coord._features.running.enclosing import WorkHold, enclosing_works, shortening_works
 from coord._features.running.recording import record_invalid
 from coord._platform.clock import clock
-from coord._platform.threads import Waiter
 
 
 def guarded(caller: Caller, steps: Steps) -> Steps:

@@ -1,1 +1,1 @@
-"""Records which job, leader or shard function encloses a call, and which losses that work has seen."""
+"""The running work: which function encloses a call, which losses that function has seen, and how a stop ends it."""

@@ -17,9 +17,9 @@ from typing import Protocol
 
 from coord._client.lease import Lease
 from coord._client.loop import Loop
+from coord._concurrency.observed_events import Flag
 from coord._features.running.consequences import JOB, LEADER, Kind
 from coord._features.running.seen import HoldLosses, RunLosses
-from coord._platform.observed_events import Flag
 from coord._platform.statements import contextmanager_with_backstop
 from coord.errors import CoordError
 

@@ -14,9 +14,9 @@ from typing import Any
 
 from coord._client.lease import VALID
 from coord._client.loop import Loop
+from coord._concurrency.threads import Waiter
 from coord._features.running.enclosing import RunningWork, WorkHold, shortening_works
 from coord._platform.clock import clock
-from coord._platform.threads import Waiter
 from coord.errors import LeadershipLost
 
 #: Seconds for which even a trapped function's call may wait. A working group responds sooner.

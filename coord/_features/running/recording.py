@@ -58,7 +58,7 @@ def record_guard(guard: object, *, has_passed: bool) -> None:
 
 
 def record_request(hold: WorkHold) -> None:
-    """Record that the enclosing runs have requested a lock. See `coord._features.jobs.inner_locks`."""
+    """Record that the enclosing runs have requested a lock. See `coord._extensions.jobs.inner_locks`."""
     for work in enclosing_works():
         if work.run is not None:
             work.run.record_request(hold)

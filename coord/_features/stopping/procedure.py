@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import math
 import os
-import threading
 from abc import abstractmethod
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -19,15 +18,11 @@ from dataclasses import dataclass, field
 
 from coord._client.stop_state import StopPhase
 from coord._features.calls.caller import Caller, CallerVar
-from coord._features.elections.candidate import Candidate, begin_close_all
-from coord._features.elections.term import Term
-from coord._features.jobs.timer import TIMER
 from coord._features.locks import closing
-from coord._features.recipes.shards.worker import WORKERS
 from coord._features.stopping import reports
+from coord._lifecycle.lifecycle import Lifetimes
 from coord._platform.clock import clock
 from coord._process import stop_limits
-from coord._process.coordinators.lifecycle import Lifetimes
 from coord._process.exit_threads import despite_duplicate_signals
 from coord.errors import CoordError
 
@@ -144,8 +139,6 @@ class _Progress:
     started_at: float | None = None
     #: The phases whose wait has used up its time. A later call does not repeat that wait.
     timed_out: set[StopPhase] = field(default_factory=set)
-    #: The candidates that were closed for the stop, each with its term.
-    candidates: dict[Candidate, Term | None] = field(default_factory=dict)
 
 
 _PROGRESS: CallerVar[_Progress] = CallerVar(_Progress, per_lifetime=True)
@@ -157,6 +150,7 @@ class _Stop:
     def __init__(self, caller: Caller, phase: StopPhase, timeout: float | None) -> None:
         self.caller = caller
         self.loop = caller.running_loop()
+        self._work = caller.background_work()
         #: The current phase. The work finishes before CLOSING begins.
         self.phase = min(phase, StopPhase.FINISHING)
         self._progress = progress = _PROGRESS.get(caller)
@@ -172,46 +166,32 @@ class _Stop:
         self._deadline = now + timeout
 
     def signal_work(self) -> None:
-        """Enter the phase, which rejects new runs, and set `stopping` for leader hooks and shard functions."""
+        """Enter the phase, which rejects new runs, and signal the background work."""
         caller = self.caller
         with caller.jobs.condition:
             self.loop.stop_state.enter(self.phase)
-        if (timer := TIMER.get(caller)) is not None:
-            timer.begin_close()
-        for worker in WORKERS.get(caller)[:]:
-            worker.begin_close()
-        is_drain = self.phase is StopPhase.DRAINING
-        self._progress.candidates.update(begin_close_all(caller, keep_idle=is_drain))
-        if is_drain and (timer is not None or WORKERS.get(caller) or self._progress.candidates):
+        closed = [work.begin_close(self.phase) for work in self._work]
+        if self.phase is StopPhase.DRAINING and any(closed):
             reports.warn_if_children_keep_running(caller)
 
     def await_work(self) -> None:
-        """Wait for jobs, leader hooks and shard functions. Work that is itself calling `stop` counts as running."""
+        """Wait for the background work. Work that is itself calling `stop` counts as running."""
         if not self.has_ended:
             return
         self.has_ended = self._has_work_ended()
         is_drain = self.phase is StopPhase.DRAINING
         if not self.has_ended:
-            reports.log_unfinished_jobs(self.caller, self.loop.clock() - self._started_at, is_drain=is_drain)
             # An exit handler may still end the work that a drain leaves running.
             if not is_drain and self.loop.clock() >= self._deadline:
                 self._progress.timed_out.add(StopPhase.FINISHING)
         elif is_drain:
             self._progress.started_at = None  # exit handlers may start other jobs much later
-        if self.phase is StopPhase.FINISHING and (timer := TIMER.get(self.caller)) is not None:
-            timer.await_withdrawals(self._deadline)
 
     def _has_work_ended(self) -> bool:
-        loop, jobs, deadline = self.loop, self.caller.jobs, self._deadline
         has_ended = True
-        for candidate, term in self._progress.candidates.copy().items():
-            has_ended &= candidate.stuck.await_tasks(term, deadline - loop.clock())
-        for worker in WORKERS.get(self.caller)[:]:
-            has_ended &= worker.wait_stopped(deadline)
-        with jobs.condition:
-            if jobs.threads and threading.get_ident() not in jobs.threads.values():
-                loop.wait_for(jobs.condition, lambda: not jobs.threads, max(0.0, deadline - loop.clock()))
-            return has_ended and not jobs.threads
+        for work in reversed(self._work):
+            has_ended &= work.wait_stopped(self.phase, self._started_at, self._deadline)
+        return has_ended
 
     def await_work_and_calls(self) -> None:
         """Also wait for `leader_only` calls while they can still acquire locks. Those that remain count as blocks.

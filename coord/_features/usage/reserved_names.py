@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from typing import Literal
 
+from coord._consensus.names import NameKind, parse_election, parse_job, parse_lock
 from coord._features.calls.caller import Caller, CallerVar
 from coord._logs.logs import Log
 from coord._logs.warn_once import WarnOnce
-from coord._records.names import NameKind, parse_election, parse_job, parse_lock
 
 #: For each use of a name: its parser, the kind of an ordinary name, and the log.
 _USES = {

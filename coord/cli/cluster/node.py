@@ -21,10 +21,10 @@ from coord._backends.control.errors import FAILED, OK
 from coord._backends.member import take_commands_at
 from coord._backends.second_group import guard_of
 from coord._backends.settings import Settings
+from coord._concurrency.threads import SIGNAL_CHECK_SECONDS
 from coord._consensus.security.keys import Keys
 from coord._entry_points.node import Node
 from coord._platform.signals import TERMINATION
-from coord._platform.threads import SIGNAL_CHECK_SECONDS
 from coord._process.stop_limits import LEAVE_SECONDS
 from coord._settings.setting_warnings import alone_by_accident
 from coord.cli.cluster.settings import add_arguments, settings_of

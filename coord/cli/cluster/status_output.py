@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from coord._consensus.wire.peer_messages import HEALTHY
-from coord._features.jobs.records import timestamp
+from coord._platform.clock import timestamp
 from coord._records.command_holder import owner_text
 from coord._reporting.problem_fields import problems_in, status_fields, unchecked_line
 from coord._reporting.problem_kinds import NOTICE

@@ -23,12 +23,12 @@ from coord._backends.settings import Settings
 from coord._backends.store_backend import Role, StoreBackend
 from coord._client.loop import Loop
 from coord._client.remote.engine import Remote
+from coord._concurrency.threads import Cancellation, Cancelled, Waitable, join
 from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._coordinator.coordinator import Coordinator, backend_of, set_backend
 from coord._entry_points.client import Client
 from coord._features.calls.caller import caller_of
-from coord._features.coordinator import Coordinator, backend_of, set_backend
 from coord._platform.clock import clock
-from coord._platform.threads import Cancellation, Cancelled, Waitable, join
 from coord.errors import CoordError
 from coord.options import Options
 

@@ -13,8 +13,8 @@ from coord._backends.backup.survey import replay
 from coord._backends.control.stored_state import StoredCoordinator
 from coord._consensus.storage.directory import IDENTITY
 from coord._consensus.storage.offline import last_written, read_stopped
-from coord._features.jobs.records import timestamp
 from coord._member.downtime import hide_expired_keys
+from coord._platform.clock import timestamp
 from coord.cli.output import local_time
 from coord.errors import StorageError
 

@@ -20,11 +20,10 @@ from coord._backends.stores import listed_groups
 from coord._consensus.machine.state_machine import Machine
 from coord._consensus.raft.membership import membership_of
 from coord._consensus.storage.directory import StoredIdentity
+from coord._coordinator.coordinator import backend_of
 from coord._features.calls.caller import caller_of
 from coord._features.config.config_map import ConfigMap
-from coord._features.coordinator import backend_of
-from coord._features.jobs.records import timestamp
-from coord._platform.clock import clock
+from coord._platform.clock import clock, timestamp
 from coord.cli.connection.database import RESTORE_FIRST, NoSchema, open_database
 from coord.cli.connection.in_process import InProcessConnection, start_client, start_seconds
 from coord.cli.output import complain

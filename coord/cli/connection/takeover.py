@@ -55,7 +55,7 @@ def has_live_worker(path: str) -> bool:
 def expects_member(path: str, *, awaits_restart: bool = True) -> bool:
     """Return whether a worker is likely to run the member soon. See `MemberConnection` for `awaits_restart`."""
     from coord._consensus.storage.directory import is_locked
-    from coord._features.jobs.records import timestamp
+    from coord._platform.clock import timestamp
 
     if not is_shared(path):
         return False

@@ -33,9 +33,9 @@ from coord._consensus.storage.directory import IDENTITY, LOCK, DamagedIdentity, 
 from coord._consensus.storage.files import OsFiles
 from coord._consensus.storage.holder import holder_advice
 from coord._consensus.wire import version
+from coord._host.access import service_user
+from coord._host.processes import can_inspect_processes
 from coord._member.conflict_file import read_conflict
-from coord._platform.access import service_user
-from coord._platform.processes import can_inspect_processes
 from coord._platform.sockets import bind_exclusively
 from coord._platform.users import current_user, other_owner
 from coord._text.remedies import for_os_error

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 
 from coord._backends.postgres import schema
 from coord._backends.settings import Settings
-from coord._features.jobs.records import timestamp
 from coord._member.epoch import CLOCK_SKEW
+from coord._platform.clock import timestamp
 from coord._text.remedies import split_remedy
 from coord.cli.cluster.database_status import notices, summarize, with_problems
 from coord.cli.connection.database import RESTORE_FIRST, NoSchema, no_group, open_database

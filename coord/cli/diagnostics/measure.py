@@ -19,15 +19,15 @@ from functools import partial
 
 from coord._backends.control.client import ControlClient
 from coord._client.view import without_retry_advice
+from coord._concurrency.dns import Lookup
 from coord._consensus.security.keys import Keys
 from coord._consensus.storage.directory import IDENTITY, IGNORED, LOCK
 from coord._consensus.storage.files import OsFiles
 from coord._entry_points.client import Client
 from coord._features.config.config_map import ConfigMap
-from coord._platform.access import member_may_use
+from coord._host.access import member_may_use
+from coord._host.processes import open_files
 from coord._platform.clock import clock
-from coord._platform.dns import Lookup
-from coord._platform.processes import open_files
 from coord.errors import CoordError
 from coord.transports.address import Address, is_wildcard, look_up, parse_bind
 

@@ -1,6 +1,6 @@
 """`coord job`: lists, pauses, resumes, runs, cancels and removes jobs.
 
-`coord._features.jobs` implements the operations.
+`coord._extensions.jobs` implements the operations.
 """
 
 from __future__ import annotations
@@ -16,16 +16,16 @@ from datetime import datetime
 from functools import partial
 
 from coord._backends.control.errors import FAILED, OK, USAGE, CommandError
-from coord._features.dashboard.job_rows import item_row
-from coord._features.jobs import operations
-from coord._features.jobs.listing import find_job, list_jobs
-from coord._features.jobs.records import DONE, PAUSED, RAN, RUNNING
-from coord._features.jobs.store import JobStore
-from coord._features.jobs.triggers import trigger
+from coord._consensus.names import item_job, set_of, shown_job
+from coord._extensions.dashboard.job_rows import item_row
+from coord._extensions.jobs import operations
+from coord._extensions.jobs.listing import find_job, list_jobs
+from coord._extensions.jobs.records import DONE, PAUSED, RAN, RUNNING
+from coord._extensions.jobs.store import JobStore
+from coord._extensions.jobs.triggers import trigger
 from coord._features.usage.arguments import NAME_BYTES_MAX, check_name
 from coord._platform.users import current_user
 from coord._records.job_trigger import run_command
-from coord._records.names import item_job, set_of, shown_job
 from coord._records.timetable import period_key
 from coord._reporting.job_outlook import abandoned_run, is_single_run
 from coord._reporting.job_status import JobStatus

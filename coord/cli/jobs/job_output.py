@@ -6,12 +6,13 @@ import math
 from collections.abc import Iterator
 from typing import Any
 
-from coord._features.dashboard.job_rows import counts_text, item_row
-from coord._features.jobs.records import DONE, PAUSED, RUNNING, timestamp
+from coord._consensus.names import item_of, set_of
+from coord._extensions.dashboard.job_rows import counts_text, item_row
+from coord._extensions.jobs.records import DONE, PAUSED, RUNNING
+from coord._platform.clock import timestamp
 from coord._records.job_attempts import Attempt
 from coord._records.job_pause import Pause
 from coord._records.job_trigger import run_command
-from coord._records.names import item_of, set_of
 from coord._records.set_summary import SetSummary
 from coord._records.timetable import is_due_key
 from coord._reporting.job_outlook import NO_ATTEMPTS, abandoned_run, is_single_run, next_due, retry_time

@@ -12,15 +12,15 @@ from coord._backends.control.client import ControlClient, Unreachable
 from coord._backends.control.errors import FAILED, USAGE, CommandError
 from coord._backends.member_config import ALONE
 from coord._backends.second_group import refuse_mistakes, refuse_replaced, refuse_shell_syntax, warn_about_container
+from coord._consensus.names import job_lock
 from coord._consensus.storage import liveness
 from coord._consensus.storage.directory import IDENTITY, is_locked
+from coord._coordinator.coordinator import Coordinator
+from coord._extensions.jobs.admission import waits_after_restart
+from coord._extensions.jobs.rules import Period
 from coord._features.calls.caller import caller_of
-from coord._features.coordinator import Coordinator
-from coord._features.jobs.admission import waits_after_restart
-from coord._features.jobs.rules import Period
 from coord._platform.clock import clock
 from coord._platform.users import other_owner
-from coord._records.names import job_lock
 from coord._settings.setting_warnings import alone_by_accident
 from coord.cli.connection.in_process import InProcessConnection
 from coord.cli.connection.selection import Selection, selected

@@ -10,11 +10,11 @@ from typing import Any
 
 from coord._backends.control.client import Unreachable
 from coord._backends.control.errors import FAILED, CommandError
-from coord._features.dashboard.job_rows import counts_text
-from coord._features.jobs.listing import JobRuns, overview_of, records_of, runs_of
+from coord._consensus.names import is_part, key_job
+from coord._extensions.dashboard.job_rows import counts_text
+from coord._extensions.jobs.listing import JobRuns, overview_of, records_of, runs_of
 from coord._records.job_state import JobHolder
 from coord._records.job_summary import JobSummary
-from coord._records.names import is_part, key_job
 from coord._records.schedule_summary import ScheduleSummary
 from coord._records.set_summary import Overview
 from coord._records.timetable import SCHEDULES, period_key

@@ -12,8 +12,8 @@ from coord._backends.control.client import LIST_SECONDS, ControlClient
 from coord._backends.control.errors import FAILED, CommandError
 from coord._consensus.machine.records import KeyRecord
 from coord._consensus.machine.values import encode_value
+from coord._consensus.names import shard_lock, shard_locks_prefix
 from coord._records import shard_layout
-from coord._records.names import shard_lock, shard_locks_prefix
 from coord._records.shard_summary import ShardSummary, StoredSet, read_set, summarize_set
 from coord.cli.connection.selection import selected
 from coord.cli.flags import add_node_arguments

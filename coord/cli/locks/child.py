@@ -23,11 +23,11 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from types import FrameType, TracebackType
 
 from coord._backends.control.errors import CommandError
+from coord._host.processes import has_only_zombies
 from coord._platform.child_exit import has_ended, parent_exit_hook
 from coord._platform.clock import clock
 from coord._platform.platforms import require_posix
 from coord._platform.posix import os, signal
-from coord._platform.processes import has_only_zombies
 from coord._platform.signals import available
 from coord.cli.output import Interrupted
 from coord.transports.poller import wait_readable

@@ -16,7 +16,7 @@ from coord._consensus.machine.state_snapshot import MachineState, StateCapture
 from coord._consensus.raft.membership import membership_of
 from coord._consensus.wire import version as protocol
 from coord._consensus.wire.frame import fingerprint
-from coord._features.jobs.records import timestamp
+from coord._platform.clock import timestamp
 from coord.cli.connection.database import no_group, open_database
 from coord.cli.output import print_json, printable
 

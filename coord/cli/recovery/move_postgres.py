@@ -10,7 +10,7 @@ from coord._backends.settings import Settings
 from coord._consensus.machine.move import MoveProgress
 from coord._consensus.machine.state_snapshot import read_state
 from coord._consensus.wire import version as protocol
-from coord._features.jobs.records import timestamp
+from coord._platform.clock import timestamp
 from coord.cli.connection.database import open_database
 from coord.cli.connection.selection import selected
 from coord.cli.recovery.move_target import NamespaceClaim, Target, decode_claim

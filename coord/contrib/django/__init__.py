@@ -31,11 +31,12 @@ from django.db.backends.signals import connection_created
 
 import coord
 import coord.aio
+from coord._concurrency import callback_scope
+from coord._extensions.jobs.project_zone import PROJECT_ZONE
 from coord._features.calls.caller import caller_of
-from coord._features.jobs.project_zone import PROJECT_ZONE
 from coord._features.locks.app_transactions import APP_TRANSACTIONS
 from coord._logs.logs import blocking_logger
-from coord._platform import callback_scope, forks
+from coord._platform import forks
 from coord._process import frameworks
 from coord.contrib import asgi
 from coord.contrib._wsgi_start import REQUEST_SECONDS, on_request, serve_in_forked_workers, serve_once_loaded

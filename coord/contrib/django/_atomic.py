@@ -12,11 +12,11 @@ from asgiref.sync import sync_to_async
 from django.conf import settings
 from django.db import transaction
 
+from coord._concurrency.event_loops import running_event_loop
+from coord._extensions.transactions.participants.django import is_in_test_case
 from coord._features.locks.reentry import Keeper
-from coord._features.transactions.participants.django import is_in_test_case
 from coord._logs.logs import blocking_logger
 from coord._logs.warn_once import WarnOnce
-from coord._platform.event_loops import running_event_loop
 from coord.contrib.django._connections import thread_connections
 from coord.errors import ConfigurationError
 

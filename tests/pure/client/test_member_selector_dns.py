@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 
 from coord._client.remote.member_selector import BACKOFF_MAX, STAGGER, MemberSelector
-from coord._platform.dns import DnsAnswer
+from coord._concurrency.dns import DnsAnswer
 from support.waiting import MAX_WAIT
 
 

@@ -11,7 +11,7 @@ import pytest
 from coord._backends.etcd import login as login_module
 from coord._backends.etcd.address import parse
 from coord._backends.etcd.login import RESEND_SECONDS, ROTATION_SECONDS, Login, LoginPending
-from coord._platform.threads import awaited, is_awaited
+from coord._concurrency.threads import awaited, is_awaited
 from coord.errors import AuthenticationError, Unavailable
 
 

@@ -9,11 +9,12 @@ from collections.abc import Callable
 from typing import Any
 
 from coord._consensus.machine.values import decode_value, encode_value
-from coord._features.jobs import rules
-from coord._features.jobs.recorder import RunRecorder, record_cancellation
-from coord._features.jobs.rules import Failure, Period, Put, Update
+from coord._extensions.jobs import rules
+from coord._extensions.jobs.recorder import RunRecorder, record_cancellation
+from coord._extensions.jobs.rules import Failure, Period
 from coord._records.job_keys import retry_path
 from coord._records.job_trigger import Trigger
+from coord._records.update import Put, Update
 
 MONDAY = Period("bill", "monday", retry=10.0, keep=1000.0)
 TUESDAY = MONDAY._replace(key="tuesday")

@@ -6,8 +6,9 @@ from typing import Any
 
 import pytest
 
-from coord._features.jobs import rules as job_rules
-from coord._features.jobs.rules import Period, RunStart, Update
+from coord._extensions.jobs import rules as job_rules
+from coord._extensions.jobs.rules import Period, RunStart
+from coord._records.update import Update
 
 NOVEMBER, DECEMBER = Period("bill", "2026-11", keep=100.0), Period("bill", "2026-12", keep=100.0)
 NEWEST = "coord/once-newest/bill"

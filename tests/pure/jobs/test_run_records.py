@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from coord._consensus.machine.values import encode_value
-from coord._features.jobs.recorder import RunRecorder
+from coord._extensions.jobs.recorder import RunRecorder
 from coord._records.job_record import KEYS
 from pure.jobs.run_records import MONDAY, SCENARIOS, Store, lines_of
 

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 from coord._consensus.machine.records import KeyRecord
 from coord._consensus.machine.values import encode_value
-from coord._features.jobs.presence import Roster, _page_value
+from coord._extensions.jobs.presence import Roster, _page_value
 from coord._records.timetable import serving_key
 
 DEFINITIONS = [f"job-{number}/0123456789ab" for number in range(400)]

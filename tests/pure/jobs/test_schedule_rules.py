@@ -4,8 +4,8 @@ import math
 
 import pytest
 
-from coord._features.jobs.order import Place
-from coord._features.jobs.plan import (
+from coord._extensions.jobs.order import Place
+from coord._extensions.jobs.plan import (
     RENEW_SECONDS,
     Jitter,
     SchedulePlan,

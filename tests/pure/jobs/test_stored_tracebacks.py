@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from coord._features.jobs.stacks import traceback_of
+from coord._features.stacks import traceback_of
 from coord._records.job_attempts import TRACEBACK_LENGTH_MAX, stored_traceback
 
 

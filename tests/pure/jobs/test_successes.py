@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from coord._features.jobs import rules, successes
-from coord._features.jobs.records import record_path
+from coord._extensions.jobs import rules, successes
+from coord._extensions.jobs.records import record_path
 from coord._records.job_keys import backfill_path
 from coord._records.job_record import RunRecord
 from coord._records.timetable import Timetable, period_key

@@ -4,8 +4,8 @@ from hashlib import sha256
 
 import pytest
 
-from coord._records import names
-from coord._records.names import NameKind, job_lock
+from coord._consensus import names
+from coord._consensus.names import NameKind, job_lock
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from coord._consensus.machine.commands import CLOSED, HANDED_OVER, OPEN
 from coord._consensus.machine.state_snapshot import read_state
 from coord._consensus.security.permissions import parse_permissions
 from coord._consensus.wire.client_messages import PAGE_BYTES, pages_of
-from coord._features.jobs.records import NEWEST, RECORDS, RETRY_DELAYS
+from coord._extensions.jobs.records import NEWEST, RECORDS, RETRY_DELAYS
 from pure.machine.applying import ID, apply, machine_after, spoiled
 
 TO = "etcd://there"

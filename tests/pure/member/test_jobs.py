@@ -12,8 +12,8 @@ from coord._consensus.machine.config_store import ConfigStore
 from coord._consensus.machine.lock_table import EPOCH_SHIFT
 from coord._consensus.machine.records import make_row
 from coord._consensus.machine.values import decode_value, encode_value
-from coord._features.jobs import rules as job_rules
-from coord._features.jobs.rules import Period
+from coord._extensions.jobs import rules as job_rules
+from coord._extensions.jobs.rules import Period
 from coord._records.job_record import EARLIER_MAX
 from coord._records.job_summary import JobSummary, summarize
 from coord._records.job_trigger import Trigger

@@ -4,9 +4,9 @@ import math
 
 import pytest
 
+from coord._consensus.names import item_job, slots_job
 from coord._records.job_pause import Pause
 from coord._records.job_summary import JobSummary
-from coord._records.names import item_job, slots_job
 from coord._records.schedule_summary import StoredSchedule
 from coord._records.set_summary import TROUBLED_MAX, fold, summarize_sets
 from coord._reporting.facts import Facts

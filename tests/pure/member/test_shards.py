@@ -7,8 +7,8 @@ import pytest
 from coord._client.counters import Counters
 from coord._consensus.machine.records import KeyRecord
 from coord._consensus.machine.values import encode_value
+from coord._consensus.names import shard_lock
 from coord._records import shard_layout
-from coord._records.names import shard_lock
 from coord._records.shard_layout import StoredPlan
 from coord._records.shard_summary import ShardSummary, read_set, summarize_set
 from coord.metrics import names

@@ -8,8 +8,8 @@ from urllib.error import HTTPError
 import pytest
 
 import coord
-from coord._features.jobs import rules
-from coord._features.jobs.stacks import describe
+from coord._extensions.jobs import rules
+from coord._features.stacks import describe
 from coord._records.cancelled_run import CancelledRun
 from coord._records.job_attempts import stored_error
 from coord._reporting.redaction import redacted_cancelled_run, redacted_error, redacted_report

@@ -6,9 +6,9 @@ import threading
 
 import pytest
 
+from coord._concurrency.threads import Waiter
 from coord._platform import gil
 from coord._platform.gil import FEW_WAITERS, lower_switch_interval, restore_switch_interval
-from coord._platform.threads import Waiter
 
 USUAL, SHORT = 0.005, gil._LOW_INTERVAL
 
@@ -81,7 +81,7 @@ class Asleep:
 
 
 def test_the_interval_is_low_only_during_the_start_of_a_wait(monkeypatch):
-    monkeypatch.setattr("coord._platform.threads.SIGNAL_CHECK_SECONDS", 60.0)
+    monkeypatch.setattr("coord._concurrency.threads.SIGNAL_CHECK_SECONDS", 60.0)
     waiter = Waiter()
     waiter._lock = lock = Asleep()
     assert waiter.wait(60.0) is False

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from coord._features.jobs import rules
-from coord._features.jobs.stacks import describe, traceback_of
+from coord._extensions.jobs import rules
+from coord._features.stacks import describe, traceback_of
 from coord._records.job_attempts import attempts_in
 from coord._records.job_record import RunRecord
 from coord._records.job_summary import summarize

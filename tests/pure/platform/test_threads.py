@@ -9,7 +9,7 @@ from concurrent.futures import FIRST_EXCEPTION, TimeoutError, as_completed, wait
 
 import pytest
 
-from coord._platform.threads import Dispatcher, LoopFuture, ReentrantEvent
+from coord._concurrency.threads import Dispatcher, LoopFuture, ReentrantEvent
 from coord.errors import ForkedError
 from support.waiting import MAX_WAIT
 

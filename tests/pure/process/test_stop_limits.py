@@ -5,6 +5,7 @@ The procedure runs on a clock that only its waits advance, and closing takes all
 
 import math
 from types import SimpleNamespace
+from unittest.mock import Mock, call
 
 import pytest
 
@@ -29,6 +30,19 @@ class Clock:
         return self.now >= end
 
 
+class Work:
+    """Background work that ends at the given time."""
+
+    def __init__(self, clock, end):
+        self._clock, self._end = clock, end
+
+    def begin_close(self, phase):
+        return False
+
+    def wait_stopped(self, phase, started_at, deadline):
+        return self._clock.wait(self._end, deadline)
+
+
 class Backend(procedure.Stoppable):
     """A coordinator whose work and whose open block end at the given times."""
 
@@ -47,7 +61,7 @@ class Backend(procedure.Stoppable):
             jobs=Jobs(),
             _lifetime_values={},
             _lasting_values={},
-            work=work,
+            background_work=lambda: [Work(clock, work)],
             block=block,
         )
 
@@ -65,12 +79,10 @@ def clock(monkeypatch):
     monkeypatch.setattr(procedure, "clock", clock)
     monkeypatch.setattr(procedure, "exit_started_at", {})
     monkeypatch.setattr(exit_threads, "_first_step_at", {})
-    monkeypatch.setattr(procedure._Stop, "_has_work_ended", lambda stop: clock.wait(stop.caller.work, stop._deadline))
     monkeypatch.setattr(closing, "await_blocks", lambda caller, end: set() if clock.wait(caller.block, end) else {"l"})
     for name in ("exempt_enclosing", "await_calls", "signal_blocks"):
         monkeypatch.setattr(closing, name, lambda *arguments: None)
-    for name in ("log_unfinished_jobs", "warn_about_blocks"):
-        monkeypatch.setattr(reports, name, lambda *arguments, **keywords: None)
+    monkeypatch.setattr(reports, "warn_about_blocks", lambda *arguments: None)
     return clock
 
 
@@ -181,3 +193,16 @@ def test_overlapping_stops_warn_only_once_about_a_block(clock, monkeypatch):
 
 def test_the_fixed_limits():
     assert (stop_limits.DAEMON_SECONDS, stop_limits.DUPLICATE_SECONDS, stop_limits.EXECUTOR_SECONDS) == (2, 1, 3)
+
+
+def test_all_work_is_signalled_in_order_and_then_awaited_in_reverse_even_after_a_timeout(clock):
+    backend, work = Backend(clock), Mock()
+    work.first.wait_stopped.return_value, work.second.wait_stopped.return_value = True, False
+    backend._caller.background_work = lambda: [work.first, work.second]
+    assert not procedure.advance([backend._caller], StopPhase.FINISHING, 7)
+    assert work.mock_calls == [
+        call.first.begin_close(StopPhase.FINISHING),
+        call.second.begin_close(StopPhase.FINISHING),
+        call.second.wait_stopped(StopPhase.FINISHING, 0, 7),
+        call.first.wait_stopped(StopPhase.FINISHING, 0, 7),
+    ]

@@ -16,7 +16,7 @@ import pytest
 
 from support.checkout import ROOT
 
-PARTICIPANTS = "coord/_features/transactions/participants"
+PARTICIPANTS = "coord/_extensions/transactions/participants"
 #: The private names in each file, each with the one function or class that may use it.
 LISTED = {
     "coord/contrib/django/_connections.py": {"_connection_pools": "forget_pools"},
@@ -25,7 +25,7 @@ LISTED = {
         "_inheriting": "_is_importing_main",
         "_TestState": "django_test_state",
     },
-    "coord/_platform/threads.py": {"_condition": "LoopFuture"},
+    "coord/_concurrency/threads.py": {"_condition": "LoopFuture"},
     "coord/_platform/modules.py": {"_initializing": "is_importing"},
     f"{PARTICIPANTS}/asyncpg_driver.py": {"_con": "_without_proxy"},
     f"{PARTICIPANTS}/django.py": {"_from_testcase": "_is_from_test_case"},
@@ -34,7 +34,7 @@ LISTED = {
         "_connections": "_connections",
         "_on_connect_isolation_level": "is_autocommit",
     },
-    "coord/_features/transactions/pools.py": {"_pool": "_psycopg_pool_of"},
+    "coord/_extensions/transactions/pools.py": {"_pool": "_psycopg_pool_of"},
     "coord/_process/exit_threads.py": {
         "_register_atexit": "before_executors_close",
         "_threads_wakeups": "_is_idle_executor",

@@ -68,7 +68,7 @@ WALL_CLOCKS = {"time.time", "time.time_ns", "datetime.now", "datetime.datetime.n
 #: The files that may read the wall clock, and why.
 WALL_CLOCK_USERS = {
     "coord/_client/loop.py": "when the node was started, shown to people",
-    "coord/_platform/process_locks.py": "the boot time, where a mismatch only means waiting for a lease",
+    "coord/_host/process_locks.py": "the boot time, where a mismatch only means waiting for a lease",
     "coord/_member/downtime.py": "how long a sole member was stopped across a reboot, unless a lock depends on it",
     "coord/_member/epoch.py": "the epoch of a new group",
     "coord/_backends/start_error.py": "when a start failed, shown to people",
@@ -77,7 +77,7 @@ WALL_CLOCK_USERS = {
     "coord/_reporting/state_report.py": "how long a schedule is overdue, shown to people",
     "metrics/multiprocess_files.py": "which process wrote last, as prometheus_client compares it, and a file's age",
     "metrics/files.py": "the age of a file on this machine",
-    "coord/_features/jobs/records.py": "when a job began and ended, shown to people",
+    "coord/_platform/clock.py": "`timestamp`, for times that are shown to people, such as when a job began and ended",
     "coord/_features/cluster.py": "when somebody began to lead, shown to people",
     "coord/_backends/etcd/locks.py": "when a lock was asked for and granted, shown to people",
     "coord/_backends/etcd/view.py": "the same",
@@ -136,6 +136,94 @@ def test_there_are_no_import_cycles() -> None:
     """Imports for annotations count too."""
     ours = {name: imports(path) & SOURCES.keys() for name, path in SOURCES.items()}
     assert len(list(TopologicalSorter(ours).static_order())) == len(SOURCES)
+
+
+#: The imports that close a cycle between packages, as the importer and the imported package, with the reasons.
+BACKWARD_IMPORTS = {
+    ("coord._member.admission", "coord._member.elastic"): "a full elastic group admits a process only as a spare",
+    ("coord._extensions.jobs.operations", "coord._extensions.jobs.sets"): "an item is paused and removed like any job",
+    ("coord._extensions.jobs.triggers", "coord._extensions.jobs.sets"): "an item is triggered like any job",
+    ("coord._extensions.jobs.schedule", "coord._extensions.jobs.sets"): "schedules and sets share their names",
+    ("coord._extensions.jobs.timer", "coord._extensions.jobs.sets"): "one timer starts schedules and items",
+    ("coord.contrib.django.management.commands.coord", "coord.cli"): "Django finds `manage.py coord` only in its app",
+}
+
+
+def siblings(importer: str, target: str) -> tuple[str, str] | None:
+    """Return the two children of one package that contain the modules. None if one module contains the other."""
+    left, right = importer.split("."), target.split(".")
+    for length, (one, other) in enumerate(zip(left, right, strict=False), 1):
+        if one != other:
+            return ".".join(left[:length]), ".".join(right[:length])
+    return None
+
+
+def test_packages_import_one_way() -> None:
+    """At every depth, the packages and modules of a directory form no cycle."""
+    graph: dict[str, set[str]] = {}
+    excepted = set()
+    for name, path in SOURCES.items():
+        for target in imports(path) & SOURCES.keys():
+            if (pair := siblings(name, target)) is None:
+                continue
+            if (name, pair[1]) in BACKWARD_IMPORTS:
+                excepted.add((name, pair[1]))
+            else:
+                graph.setdefault(pair[0], set()).add(pair[1])
+    assert "coord._platform" in graph["coord._logs"]
+    TopologicalSorter(graph).prepare()  # raises CycleError, which names the cycle
+    assert excepted == BACKWARD_IMPORTS.keys()
+
+
+def test_the_platform_layer_imports_only_the_errors() -> None:
+    used = {target for name, path in SOURCES.items() if within(name, "coord._platform") for target in imports(path)}
+    assert {name for name in used & SOURCES.keys() if not within(name, "coord._platform")} == {"coord.errors"}
+
+
+EXTENSIONS = "coord._extensions"
+#: The packages that present both the core and the extensions to users. All other packages are the core.
+ABOVE_EXTENSIONS = "coord._public", "coord.aio", "coord.cli", "coord.contrib", "coord.testing"
+#: The modules of the core that import an extension, and why.
+EXTENSION_USERS = {
+    "coord._coordinator.coordinator": "its methods create the handles of the extensions, and it lists their work",
+    "coord._coordinator.health": "the documented `Health.report` and `Health.problems` include the jobs",
+    "coord._coordinator.unserved": "the warning about work that no process serves includes the schedules",
+    "coord._backends.control.job_listing": "a member lists the jobs for the command",
+    "coord._backends.control.operations": "a member reads and writes jobs and transactions for the command",
+    "coord._backends.metric_readers": "a client has no copy of the state, so it queries its jobs for the metrics",
+    "coord._backends.postgres.monitoring": "PostgreSQL has no member, so each worker lists the jobs for the metrics",
+}
+
+
+def test_the_core_imports_no_extension() -> None:
+    found = {
+        name
+        for name, path in SOURCES.items()
+        if not any(within(name, package) for package in (EXTENSIONS, *ABOVE_EXTENSIONS))
+        and any(within(target, EXTENSIONS) for target in imports(path))
+    }
+    assert found == EXTENSION_USERS.keys()
+
+
+def registrations(source: ast.Module) -> set[str]:
+    """Return the top-level statements that only have a side effect, such as a call or an assignment to an attribute."""
+    return {
+        ast.unparse(node)
+        for node in source.body
+        if isinstance(node, ast.AugAssign | ast.For | ast.With)
+        or (isinstance(node, ast.Expr) and not isinstance(node.value, ast.Constant))
+        or (
+            isinstance(node, ast.Assign) and any(isinstance(one, ast.Attribute | ast.Subscript) for one in node.targets)
+        )
+    }
+
+
+def test_no_extension_registers_itself_at_import() -> None:
+    """`Coordinator` lists the background work, so a reader finds all of it in one place."""
+    assert len(registrations(ast.parse("register(work)\nKINDS['job'] = work\nKINDS += [work]\nname = work()"))) == 3
+    assert not offenders(
+        {name: registrations(tree(path)) for name, path in SOURCES.items() if within(name, EXTENSIONS)}
+    )
 
 
 #: Ways to import without a statement, or to change a module or an object's class at run time.
@@ -351,8 +439,10 @@ def test_the_symlinks_in_coord_point_to_the_mapped_directories(name: str) -> Non
 
 
 def test_other_packages_reach_a_server_only_through_its_interface() -> None:
+    """`_lifecycle` is the part of `_process` that needs the client, and so is in a higher layer."""
     servers = {"coord._process.gunicorn", "coord._process.uwsgi"}
-    assert {name.split(".")[1] for name, path in SOURCES.items() if imports(path) & servers} == {"_process"}
+    users = {name.split(".")[1] for name, path in SOURCES.items() if imports(path) & servers}
+    assert users == {"_process", "_lifecycle"}
 
 
 def test_no_module_creates_a_mutex_that_is_written_in_python() -> None:
@@ -369,14 +459,17 @@ def test_only_the_platform_layer_locks_files() -> None:
 
 
 def test_only_the_platform_layer_and_the_transports_check_the_system() -> None:
+    """`_host` is the part of the platform layer that logs."""
     found = [
         name for name, path in SOURCES.items() if re.search(r"\b(sys\.platform|os\.name)\b", path.read_text("utf-8"))
     ]
-    assert [name for name in found if not name.startswith(("coord._platform.", "coord.transports."))] == []
+    allowed = "coord._platform.", "coord._host.", "coord.transports."
+    assert [name for name in found if not name.startswith(allowed)] == []
 
 
 def test_handles_reach_the_requests_the_session_and_the_failure_through_local_state() -> None:
     """Unlike `Loop.engine`, the type of `Loop.local` shows that a handle needs nothing else."""
-    handles = [path for name, path in SOURCES.items() if within(name, "coord._features") or within(name, "coord.aio")]
+    packages = "coord._features", "coord._extensions", "coord._coordinator", "coord.aio"
+    handles = [path for name, path in SOURCES.items() if any(within(name, package) for package in packages)]
     uses = re.compile(r"\.engine\.(requests|own|lease|failure)\b")
     assert handles and [path.name for path in handles if uses.search(path.read_text(encoding="utf-8"))] == []

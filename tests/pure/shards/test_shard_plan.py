@@ -8,7 +8,7 @@ from collections import Counter
 
 import pytest
 
-from coord._features.recipes.shards.plan import plan
+from coord._extensions.recipes.shards.plan import plan
 from support.sample_sizes import histories
 
 

@@ -327,7 +327,7 @@ def test_lead_holds_the_leadership_and_run_returns_the_result(one) -> None:
 
 
 def test_a_crash_of_the_leader_is_recorded_before_it_is_raised(one, monkeypatch) -> None:
-    monkeypatch.setattr("coord._features.work_failures._WRITE_SECONDS", MAX_WAIT)
+    monkeypatch.setattr("coord._features.elections.work_failures._WRITE_SECONDS", MAX_WAIT)
 
     async def fail(leadership: coord.Hold, kind: type[BaseException]) -> None:
         raise kind("offline")

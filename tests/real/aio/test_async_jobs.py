@@ -15,8 +15,8 @@ import pytest
 import coord
 import coord.aio
 from coord._client.stop_state import StopPhase
-from coord._features.jobs.invocation import JobInvocation
-from coord._features.jobs.store import CoordinatorStore
+from coord._extensions.jobs.invocation import JobInvocation
+from coord._extensions.jobs.store import CoordinatorStore
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 

@@ -9,7 +9,7 @@ from contextlib import contextmanager, suppress
 import pytest
 
 import coord
-from coord._platform.event_loops import Interruption
+from coord._concurrency.event_loops import Interruption
 from real.aio.support import lose_session, one, run
 
 

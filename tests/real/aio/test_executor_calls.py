@@ -12,11 +12,11 @@ import pytest
 import coord
 from coord._client.lease import SUSPENDED
 from coord._client.stop_state import StopPhase
+from coord._consensus.names import election_lock, job_lock
+from coord._extensions.jobs import operations
+from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.calls.caller import caller_of
-from coord._features.jobs import operations
-from coord._features.jobs.store import CoordinatorStore
 from coord._features.locks.hold_state import request_of, state_of
-from coord._records.names import election_lock, job_lock
 from real.aio.steps import BACKGROUND, CALLS, Step, cancel, holders, start, stays_held, stepping
 from real.aio.support import lose_session, one, run, soon
 from support.waiting import MAX_WAIT

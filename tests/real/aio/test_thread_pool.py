@@ -14,9 +14,9 @@ import coord
 import coord.aio
 import coord.contrib.dashboard
 import coord.metrics.http
-from coord._platform import thread_pool
-from coord._platform.call_queues import THREADS
-from coord._platform.event_loops import to_thread
+from coord._concurrency import thread_pool
+from coord._concurrency.call_queues import THREADS
+from coord._concurrency.event_loops import to_thread
 from coord.aio import bridge
 from real.aio.support import one, run
 from support.waiting import MAX_WAIT, until

@@ -14,11 +14,11 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 import coord
+from coord._concurrency.threads import Waiter
 from coord._consensus.machine.commands import WINDOW
 from coord._member import snapshots
 from coord._member.replica import member_of
 from coord._platform.clock import clock
-from coord._platform.threads import Waiter
 from support.node_group import QUICK, STEADY, Group, converged
 from support.process_resources import coord_threads, needs_proc, open_files, run
 from support.waiting import MAX_WAIT, until

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 import coord
-from coord._platform import threads
+from coord._concurrency import threads
 from support.node_fixtures import Nodes
 from support.waiting import MAX_WAIT, until
 

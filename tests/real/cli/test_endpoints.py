@@ -16,9 +16,9 @@ from coord._backends.control import held_locks, operations
 from coord._backends.control.errors import TIMEOUT, CommandError
 from coord._backends.etcd.view import EtcdView
 from coord._client.watches import Event
+from coord._concurrency.threads import Waiter
 from coord._consensus.security.permissions import Permissions
 from coord._member.clients import queries
-from coord._platform.threads import Waiter
 from coord.cli.connection import in_process
 from coord.errors import Unavailable
 from real.cli.deployments import Group, Servers

@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 import pytest
 
-from coord._features.recipes.shards import planner
+from coord._extensions.recipes.shards import planner
 from real.cli.deployments import DEPLOYMENTS, STORES, WITH_MEMBERS, Group, Servers
 from real.cli.holding import is_gone
 from support.command_line import Process, error_line, output, parsed

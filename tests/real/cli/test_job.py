@@ -6,8 +6,8 @@ import pytest
 
 import coord
 from coord._backends.control import held_locks
+from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.calls.local_view import LocalView
-from coord._features.jobs.store import CoordinatorStore
 from support.command_line import Process, error_line, output, parsed, run
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until

@@ -14,11 +14,11 @@ from pathlib import Path
 import pytest
 
 import coord
+from coord._extensions.jobs.operations import cancel
+from coord._extensions.jobs.recorder import RunRecorder
+from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.calls.caller import caller_of
 from coord._features.config.config_map import Transaction
-from coord._features.jobs.operations import cancel
-from coord._features.jobs.recorder import RunRecorder
-from coord._features.jobs.store import CoordinatorStore
 from coord.cli.jobs import once as once_commands
 from coord.cli.locks.supervisor import Supervisor
 from support.command_line import error_line, output, parsed, run, run_forked

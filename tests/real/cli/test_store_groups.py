@@ -5,7 +5,7 @@ from contextlib import ExitStack, closing
 import pytest
 
 import coord
-from coord._features.coordinator import backend_of
+from coord._coordinator.coordinator import backend_of
 from real.cli.deployments import STORES, Group, Servers
 from real.released.stored_groups import restore
 from support.command_line import run

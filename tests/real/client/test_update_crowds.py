@@ -11,9 +11,9 @@ import pytest
 
 import coord
 import coord.aio
+from coord._extensions.recipes.counter import Counter
 from coord._features.calls.caller import caller_of
 from coord._features.config import turns
-from coord._features.recipes.counter import Counter
 from support.waiting import MAX_WAIT, until
 
 CALLERS = 100

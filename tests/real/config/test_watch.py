@@ -15,7 +15,7 @@ import pytest
 
 import coord
 from coord._client.watches import Watch, Watches
-from coord._platform.threads import Waitable
+from coord._concurrency.threads import Waitable
 from support.node_group import Group
 from support.waiting import MAX_WAIT, until
 

@@ -19,8 +19,8 @@ from coord._consensus.machine import commands
 from coord._consensus.raft.batch import encode_entry
 from coord._consensus.security.keys import generate
 from coord._consensus.storage.disk import BUSY_WRITES
+from coord._coordinator.coordinator import backend_of
 from coord._features.calls.caller import caller_of
-from coord._features.coordinator import backend_of
 from coord.cli.locks.session import sessions
 from real.conformance.blocking import Blocking
 from real.conformance.entry_points import EntryPoint

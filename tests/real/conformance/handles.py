@@ -5,7 +5,7 @@ import inspect
 
 import coord
 import coord.aio
-from coord._features.health import Health
+from coord._coordinator.health import Health
 
 #: Public classes that no coordinator creates.
 NOT_HANDLES = {"FenceGuard", "Keys", "MarkableParticipant", "Participant"}

@@ -6,7 +6,7 @@ import threading
 import pytest
 
 import coord.aio
-from coord._features.health import Health
+from coord._coordinator.health import Health
 from coord._logs import logs
 from coord._records import work_failure
 from coord.aio import blocked_loops

@@ -9,9 +9,9 @@ from contextlib import suppress
 import pytest
 
 import coord
+from coord._extensions.jobs.operations import cancel
+from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.calls.caller import caller_of
-from coord._features.jobs.operations import cancel
-from coord._features.jobs.store import CoordinatorStore
 from coord._records.cancelled_run import CANCELLED_RUNS
 from real.conformance.holds import in_thread, sync
 from support.schedule_sets import PAST

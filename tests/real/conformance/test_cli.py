@@ -14,9 +14,9 @@ import pytest
 
 import coord
 from coord._consensus.machine.sessions import ending_key
-from coord._features.jobs.once import records
-from coord._features.jobs.records import record_path
-from coord._features.transactions.participants.adapt import adapt
+from coord._extensions.jobs.once import records
+from coord._extensions.jobs.records import record_path
+from coord._extensions.transactions.participants.adapt import adapt
 from coord.testing.participants import HookedParticipant
 from real.conformance.holds import catch_up, election_lock, enqueue, in_thread
 from support.command_line import run

@@ -9,7 +9,7 @@ from queue import SimpleQueue
 import pytest
 
 import coord
-from coord._features.jobs.once import records
+from coord._extensions.jobs.once import records
 from real.conformance.holds import election_lock, idle, in_thread, in_threads, sync, take
 from support.waiting import MAX_WAIT, until
 

@@ -9,7 +9,7 @@ from dataclasses import asdict
 import pytest
 
 import coord
-from coord._features.health import Health
+from coord._coordinator.health import Health
 from coord.contrib import systemd
 from support.waiting import MAX_WAIT, until
 

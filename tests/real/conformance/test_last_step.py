@@ -14,10 +14,10 @@ import coord
 import coord.aio
 import coord.contrib.asgi
 import coord.testing
+from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.calls.caller import caller_of
 from coord._features.elections.transfers.listing import list_elections
 from coord._features.elections.transfers.operation import transfer
-from coord._features.jobs.store import CoordinatorStore
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 

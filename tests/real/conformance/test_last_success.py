@@ -9,7 +9,7 @@ import pytest
 
 import coord
 import coord.aio
-from coord._features.jobs.records import record_path
+from coord._extensions.jobs.records import record_path
 from coord._records.timetable import Timetable, period_key
 from real.conformance.holds import catch_up
 from support.overdue_schedules import LONG_PERIOD

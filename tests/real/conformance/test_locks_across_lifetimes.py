@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 import coord
+from coord._consensus.names import election_lock
 from coord._features.calls.caller import caller_of
-from coord._records.names import election_lock
 from support.waiting import MAX_WAIT, until
 
 

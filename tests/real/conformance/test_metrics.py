@@ -13,7 +13,7 @@ from unittest import mock
 import pytest
 from prometheus_client import CollectorRegistry, generate_latest
 
-from coord._features.jobs.once import records
+from coord._extensions.jobs.once import records
 from real.conformance.deployment import OPTIONS
 from real.conformance.holds import enqueue, in_thread, sync, take
 from real.conformance.memory_database import Connection, Store

@@ -9,8 +9,8 @@ from contextlib import suppress
 import pytest
 
 import coord
-from coord._features.jobs.once import records
-from coord._features.jobs.records import record_path
+from coord._extensions.jobs.once import records
+from coord._extensions.jobs.records import record_path
 from real.conformance.holds import catch_up, idle, in_thread, in_threads, sync
 from support.waiting import MAX_WAIT, until
 

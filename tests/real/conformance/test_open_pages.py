@@ -7,7 +7,7 @@ from contextlib import suppress
 import httpx
 import pytest
 
-from coord._records.names import update_lock
+from coord._consensus.names import update_lock
 from coord._reporting import work_problems
 from coord.metrics import http
 from real.conformance.holds import in_thread

@@ -1,6 +1,6 @@
 """A call that finds its explicit key done renews the record, on every backend."""
 
-from coord._features.jobs.records import record_path
+from coord._extensions.jobs.records import record_path
 from real.conformance.holds import sync
 from support.waiting import until
 

@@ -9,8 +9,8 @@ from datetime import UTC, datetime, timedelta, timezone
 import pytest
 
 import coord
+from coord._consensus.names import item_job
 from coord._records.job_items import COMPLETED
-from coord._records.names import item_job
 from real.conformance.holds import sync
 from support.overdue_schedules import LONG_PERIOD
 from support.schedule_sets import FUTURE, HOUR, PAST, await_empty, item_keys

@@ -11,9 +11,9 @@ import pytest
 
 import coord
 import coord.aio
+from coord._extensions.jobs.once import records
+from coord._extensions.jobs.undeclared import count_hour
 from coord._features.calls.caller import caller_of
-from coord._features.jobs.once import records
-from coord._features.jobs.undeclared import count_hour
 from coord._records.timetable import Timetable, period_key
 from real.conformance.holds import catch_up, sync
 from support.overdue_schedules import LONG_PERIOD, key_after_outage

@@ -9,10 +9,10 @@ from queue import SimpleQueue
 import pytest
 
 import coord
+from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.calls.caller import caller_of
 from coord._features.elections.transfers.listing import list_elections
 from coord._features.elections.transfers.operation import transfer
-from coord._features.jobs.store import CoordinatorStore
 from real.conformance.holds import catch_up, in_thread
 from support.shard_workers import short_delays  # noqa: F401
 from support.slow import slow

@@ -14,7 +14,7 @@ from unittest import mock
 import pytest
 
 import coord
-from coord._features.health import WorkerHealth
+from coord._coordinator.health import WorkerHealth
 from coord.contrib import systemd
 from support.harness import STORES, Harness
 from support.node_group import STEADY

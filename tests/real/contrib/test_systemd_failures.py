@@ -9,7 +9,7 @@ from unittest import mock
 import pytest
 
 import coord
-from coord._features.health import MemberHealth
+from coord._coordinator.health import MemberHealth
 from coord.contrib import systemd
 from support.node_group import QUICK, STEADY
 from support.waiting import MAX_WAIT, until

@@ -12,14 +12,14 @@ import pytest
 
 import coord
 import coord.testing
+from coord._extensions.dashboard import actions
+from coord._extensions.jobs import config_source, history_cache
+from coord._extensions.jobs.listing import list_jobs
+from coord._extensions.jobs.records import record_path
+from coord._extensions.jobs.store import CoordinatorStore
+from coord._extensions.recipes.shards import planner
 from coord._features.calls.caller import caller_of
-from coord._features.dashboard import actions
-from coord._features.jobs import config_source, history_cache
-from coord._features.jobs.listing import list_jobs
-from coord._features.jobs.records import record_path
-from coord._features.jobs.store import CoordinatorStore
-from coord._features.recipes.shards import planner
-from coord._process.coordinators import serving
+from coord._lifecycle import serving
 from coord._reporting import problems as find
 from coord._reporting import work_problems as work
 from coord._reporting.facts import facts_in

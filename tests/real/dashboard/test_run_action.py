@@ -3,9 +3,9 @@
 import threading
 
 import coord
+from coord._extensions.dashboard import actions
+from coord._extensions.jobs import triggers
 from coord._features.calls.caller import caller_of
-from coord._features.dashboard import actions
-from coord._features.jobs import triggers
 from coord._records.timetable import SCHEDULES
 from support.node_group import STEADY
 from support.rewording import reword_errors

@@ -5,8 +5,8 @@ from __future__ import annotations
 import httpx
 import pytest
 
-from coord._features import work_failures
-from coord._features.dashboard import actions, editor
+from coord._extensions.dashboard import actions, editor
+from coord._features.elections import work_failures
 from coord.contrib import dashboard
 from support.waiting import MAX_WAIT, until
 

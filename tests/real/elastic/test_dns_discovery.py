@@ -21,10 +21,10 @@ from coord._backends import discovery, dns_seeds
 from coord._backends.discovery import NAME_FILE, locate, with_name
 from coord._backends.dns_seeds import DnsResolver, DnsSeeds, look_up_seeds
 from coord._backends.member_config import MemberConfig
+from coord._concurrency.dns import DnsAnswer
 from coord._consensus.security.keys import generate
 from coord._consensus.storage.directory import open_directory
 from coord._logs import logs
-from coord._platform.dns import DnsAnswer
 from coord.cli.diagnostics.checks import ERROR, PASSED, WARNING, MemberSetup, check_file_system
 from coord.cli.diagnostics.dns_check import check_dns
 from support.command_line import STEADY, Process, run

@@ -18,8 +18,8 @@ from coord._backends.etcd import feeds, kv
 from coord._backends.etcd.epoch import raise_epoch
 from coord._backends.etcd.layout import Layout
 from coord._consensus.machine.lock_table import EPOCH_SHIFT
-from coord._features.jobs.once import records
-from coord._features.jobs.records import NEWEST
+from coord._extensions.jobs.once import records
+from coord._extensions.jobs.records import NEWEST
 from coord._platform.clock import clock
 from coord.testing.history import GET, OK, PUT, Found, History
 from coord.testing.linearizability import check_config

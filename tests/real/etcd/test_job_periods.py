@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from coord._features.jobs import cleanup as job_cleanup
-from coord._features.jobs.once import records
+from coord._extensions.jobs import cleanup as job_cleanup
+from coord._extensions.jobs.once import records
 
 
 def test_the_oldest_periods_are_deleted(alone, monkeypatch):

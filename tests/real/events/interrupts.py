@@ -10,7 +10,7 @@ import sys
 import threading
 import types
 
-from coord._platform.threads import Waiter, wait_in_slices
+from coord._concurrency.threads import Waiter, wait_in_slices
 from real.conformance.blocking import EventLoop
 
 _WAITS = {Waiter.wait.__code__, wait_in_slices.__code__}

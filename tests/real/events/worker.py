@@ -20,10 +20,10 @@ import coord
 import coord._backends.host
 import coord.aio
 import coord.aio.bridge
+from coord._extensions.jobs import triggers
 from coord._features.calls.caller import caller_of
 from coord._features.elections import decorators
-from coord._features.jobs import triggers
-from coord._process.coordinators import lifecycle
+from coord._lifecycle import lifecycle
 from coord._records.job_trigger import TRIGGERS, read_trigger
 from real.events import table
 from real.events.calls import WAITS_IN_VAIN, Call
@@ -301,7 +301,7 @@ def own_member():
 def raise_limits():
     """Raise the fixed limits that a hundred calls at once could reach on a busy machine."""
     for module, name, value in (
-        (coord._platform.call_queues, "THREADS", 1000),
+        (coord._concurrency.call_queues, "THREADS", 1000),
         (coord.aio.bridge, "THREADS", 1000),
         (decorators, "_FIRST_SECONDS", LONG),
         (coord._backends.host, "_CLIENTS_SECONDS", LONG),

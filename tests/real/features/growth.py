@@ -22,7 +22,7 @@ from pathlib import Path
 import coord
 import coord.aio
 from coord._client.loop import Loop
-from coord._features.jobs.timer import TIMER
+from coord._extensions.jobs.timer import TIMER
 from coord._member.replica import Replica
 from coord.metrics.shared import Publisher
 from support.programs import Program

@@ -15,7 +15,7 @@ import pytest
 import coord
 import coord.aio
 import coord.testing
-from coord._features.jobs.definition import DECLARED
+from coord._extensions.jobs.definition import DECLARED
 from support.public_parameters import parameters
 from support.waiting import MAX_WAIT, until
 

@@ -304,7 +304,7 @@ def test_a_barrier_without_a_timeout_has_no_deadline(here, method, is_async, mon
     numbers, opening = itertools.count(), []
     bridge = bridge_of(coord.aio.Coordinator(here))
     here.barrier("x").create()
-    monkeypatch.setattr("coord._features.recipes.barrier.deadline_of", deadline_of)
+    monkeypatch.setattr("coord._extensions.recipes.barrier.deadline_of", deadline_of)
     with closing(asyncio.new_event_loop()) as runner, ThreadPoolExecutor() as pool:
         assert (call(0), call(None), call()) == (False, False, True)
 

@@ -10,9 +10,9 @@ import pytest
 
 import coord
 import coord.aio
+from coord._extensions.jobs.definition import DECLARED
+from coord._extensions.jobs.sets.definition import SETS
 from coord._features.calls.caller import caller_of
-from coord._features.jobs.definition import DECLARED
-from coord._features.jobs.sets.definition import SETS
 from coord._process import frameworks
 from support.node_group import STEADY
 from support.waiting import until

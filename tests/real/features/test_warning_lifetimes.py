@@ -10,13 +10,13 @@ import pytest
 
 import coord
 from coord._client.stop_state import StopPhase
+from coord._extensions.jobs.presence import Announcer
+from coord._extensions.transactions import recovery
 from coord._features.calls.local_view import LocalView
-from coord._features.jobs.presence import Announcer
-from coord._features.transactions import recovery
+from coord._lifecycle.lifecycle import Lifecycle, State
 from coord._logs import logs
 from coord._member.optional import optional
 from coord._process import uwsgi
-from coord._process.coordinators.lifecycle import Lifecycle, State
 from coord.aio import jobs as async_jobs
 from coord.metrics import export, shared
 from coord.transports import descriptor_limit
@@ -48,7 +48,7 @@ def here(tmp_path):
 
 PROCESS_WIDE = """
 import logging, os
-from coord._features.transactions.participants import postgresql_marker
+from coord._extensions.transactions.participants import postgresql_marker
 from coord._features.usage import misuse
 from coord._logs import logs
 from coord.contrib.django import _connections

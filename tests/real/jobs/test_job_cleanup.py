@@ -11,9 +11,9 @@ import pytest
 
 import coord
 import coord.aio
+from coord._extensions.jobs import cleanup as job_cleanup
+from coord._extensions.jobs.once import records
 from coord._features.calls.remote_view import RemoteView
-from coord._features.jobs import cleanup as job_cleanup
-from coord._features.jobs.once import records
 from support.command_line import run
 
 SMALL = coord.Options(max_keys=32)

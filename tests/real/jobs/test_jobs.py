@@ -11,7 +11,7 @@ import time
 from pathlib import Path
 
 import coord
-from coord._features.jobs.once import records
+from coord._extensions.jobs.once import records
 from support.waiting import until
 
 KILLS = int(os.environ.get("COORD_JOB_KILLS", "12"))

@@ -9,9 +9,9 @@ from prometheus_client import CollectorRegistry, generate_latest
 import coord
 import coord.aio
 from coord._consensus.machine import job_selection
+from coord._extensions.jobs import cleanup, listing
+from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.calls.caller import caller_of
-from coord._features.jobs import cleanup, listing
-from coord._features.jobs.store import CoordinatorStore
 from support.command_line import parsed, run
 from support.node_group import STEADY
 from support.waiting import until

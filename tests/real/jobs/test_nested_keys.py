@@ -10,7 +10,7 @@ import pytest
 
 import coord
 import coord.aio
-from coord._records.names import job_lock
+from coord._consensus.names import job_lock
 from coord.testing import in_memory
 from support.waiting import MAX_WAIT
 

@@ -13,9 +13,9 @@ import pytest
 
 import coord
 import coord.aio
+from coord._extensions.jobs import resumption
+from coord._extensions.jobs.invocation import JobInvocation
 from coord._features.calls.caller import caller_of
-from coord._features.jobs import resumption
-from coord._features.jobs.invocation import JobInvocation
 from coord._records.job_keys import ended_paths
 from support.command_line import output
 from support.node_group import STEADY

@@ -9,8 +9,8 @@ import pytest
 
 import coord
 import coord.aio
+from coord._extensions.jobs.definition import DECLARED
 from coord._features.calls.caller import caller_of
-from coord._features.jobs.definition import DECLARED
 from coord.testing import Group
 
 NOW = datetime(2026, 6, 10, 14, tzinfo=UTC)

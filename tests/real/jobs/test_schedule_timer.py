@@ -11,10 +11,10 @@ import pytest
 import coord
 import coord.aio
 from coord._client.stop_state import StopPhase
+from coord._extensions.jobs.definition import DECLARED
+from coord._extensions.jobs.timer import TIMER
 from coord._features.calls.caller import caller_of
 from coord._features.config.followed import value_of
-from coord._features.jobs.definition import DECLARED
-from coord._features.jobs.timer import TIMER
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 

@@ -11,12 +11,12 @@ import pytest
 
 import coord
 import coord.aio
+from coord._extensions.jobs.batching import Batcher
+from coord._extensions.jobs.check import STUCK_MAX
+from coord._extensions.jobs.listing import find_job
+from coord._extensions.jobs.operations import cancel
+from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.calls.caller import caller_of
-from coord._features.jobs.batching import Batcher
-from coord._features.jobs.check import STUCK_MAX
-from coord._features.jobs.listing import find_job
-from coord._features.jobs.operations import cancel
-from coord._features.jobs.store import CoordinatorStore
 from coord._records.cancelled_run import CANCELLED_RUNS
 from support.waiting import MAX_WAIT, until
 

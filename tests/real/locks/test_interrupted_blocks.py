@@ -17,9 +17,9 @@ import pytest
 
 import coord
 import coord.aio
+from coord._consensus.names import update_lock
 from coord._features.calls.caller import caller_of
 from coord._features.locks import blocks
-from coord._records.names import update_lock
 from support.slow import slow
 from support.waiting import MAX_WAIT, until
 from support.work import without_collections

@@ -15,11 +15,11 @@ import pytest
 
 import coord
 from coord._client.stop_state import StopPhase
+from coord._extensions.recipes.shards import planner
 from coord._features.calls.caller import caller_of
 from coord._features.calls.revocation import revoke
 from coord._features.locks import leader_watches
 from coord._features.locks.hold_state import request_of, state_of
-from coord._features.recipes.shards import planner
 from coord._features.running import lost_terms
 from coord._features.running.enclosing import enclosing_works
 from real.conformance.deployment import loop_of

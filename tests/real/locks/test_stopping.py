@@ -150,7 +150,7 @@ def test_gevent_wait_ready_and_isset_count_as_checking_the_event():
     pytest.importorskip("gevent")
     source = """
 import gevent.monkey; gevent.monkey.patch_all()
-from coord._platform.observed_events import ObservedReentrantEvent
+from coord._concurrency.observed_events import ObservedReentrantEvent
 for check in lambda: gevent.wait([event]), lambda: event.ready(), lambda: event.isSet():
     seen = []
     event = ObservedReentrantEvent()

@@ -12,7 +12,7 @@ from queue import SimpleQueue
 import pytest
 
 import coord
-from coord._features.dashboard import actions
+from coord._extensions.dashboard import actions
 from coord.contrib import dashboard
 from real.dashboard.viewer import Viewer, patient_actions  # noqa: F401
 from real.metrics.browser import Page, browser, chromium, run_job, serving  # noqa: F401

@@ -12,8 +12,8 @@ import pytest
 import coord
 from coord._client.outage import Outage
 from coord._features.calls import outage_monitor
+from coord._lifecycle import serving
 from coord._logs import logs
-from coord._process.coordinators import serving
 from real.contrib.fixtures import directory  # noqa: F401
 from support.pages import without_load_warnings
 from support.ports import free_port

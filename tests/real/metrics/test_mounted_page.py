@@ -23,9 +23,9 @@ from selenium.webdriver.common.keys import Keys
 
 import coord
 import coord.contrib.flask
-from coord._features.dashboard import actions, job_cache
-from coord._features.dashboard.job_cache import JOB_CACHE, JobCache
-from coord._features.health import Health
+from coord._coordinator.health import Health
+from coord._extensions.dashboard import actions, job_cache
+from coord._extensions.dashboard.job_cache import JOB_CACHE, JobCache
 from coord._records.timetable import Timetable
 from coord.contrib import dashboard
 from real.dashboard.viewer import patient_actions  # noqa: F401

@@ -19,7 +19,7 @@ import pytest
 from prometheus_client import CollectorRegistry, Gauge, make_wsgi_app
 
 import coord
-from coord._features import health
+from coord._coordinator import health
 from coord._features.calls.caller import caller_of
 from coord.metrics import http
 from real.opening.fixtures import SMALL, Opener, directory, opened

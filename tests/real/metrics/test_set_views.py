@@ -10,10 +10,10 @@ from prometheus_client import CollectorRegistry, generate_latest
 
 import coord
 from coord._backends import metric_readers
+from coord._extensions.dashboard.job_rows import job_details
+from coord._extensions.jobs.listing import find_job
+from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.calls.caller import caller_of
-from coord._features.dashboard.job_rows import job_details
-from coord._features.jobs.listing import find_job
-from coord._features.jobs.store import CoordinatorStore
 from coord.contrib import dashboard
 from real.metrics.browser import HOSTILE, Page, browser, chromium, serving  # noqa: F401
 from support.command_line import error_line, output, parsed

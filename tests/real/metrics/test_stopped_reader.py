@@ -4,8 +4,8 @@ import logging
 
 import coord
 from coord._backends.metric_readers import ClientReader
+from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.calls.caller import caller_of
-from coord._features.jobs.store import CoordinatorStore
 from coord._logs import logs
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT

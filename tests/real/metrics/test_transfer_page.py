@@ -5,7 +5,7 @@
 from __future__ import annotations
 
 import coord
-from coord._features.dashboard import actions
+from coord._extensions.dashboard import actions
 from coord.contrib import dashboard
 from real.dashboard.viewer import patient_actions  # noqa: F401
 from real.metrics.browser import HOSTILE, Page, browser, chromium, serving  # noqa: F401

@@ -14,7 +14,7 @@ from contextlib import suppress
 import prometheus_client
 
 import coord
-from coord._features.transactions.participants.adapt import adapt
+from coord._extensions.transactions.participants.adapt import adapt
 from coord.testing.participants import HookedParticipant
 from real.opening.worker import Worker
 from support.member_program import say, serve

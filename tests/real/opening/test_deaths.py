@@ -21,11 +21,11 @@ from coord._consensus.machine.commands import close_dead_session
 from coord._consensus.raft.batch import encode_entry
 from coord._consensus.storage.liveness import LivenessLock
 from coord._consensus.wire.client_messages import Alive, Submit
+from coord._host import processes
+from coord._host.processes import ExitWatcher, ProcessIdentity, ProcessRegistry, this_process
 from coord._member.clients import dead_owners, service
 from coord._member.clients.connections import AttachedClient
-from coord._platform import processes
 from coord._platform.clock import clock
-from coord._platform.processes import ExitWatcher, ProcessIdentity, ProcessRegistry, this_process
 from coord.transports.poller import wait_readable
 from real.opening.harness import ManyProcesses
 from support.ports import free_addresses

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from coord._features.coordinator import backend_of
+from coord._coordinator.coordinator import backend_of
 from real.opening.fixtures import Opener
 from support.command_line import run
 from support.waiting import until

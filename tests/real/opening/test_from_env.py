@@ -16,9 +16,9 @@ import pytest
 import coord
 import coord.aio
 from coord._backends.helper import Helper
+from coord._coordinator.coordinator import backend_of
 from coord._entry_points.environment import command_variables
 from coord._features.calls.caller import caller_of
-from coord._features.coordinator import backend_of
 from coord.testing import in_memory
 from real.opening.fixtures import SECRET, start_member
 from support.checkout import ROOT, TESTS

@@ -24,9 +24,9 @@ from coord._backends.host import HostMember
 from coord._backends.member_config import MemberConfig
 from coord._consensus.security.keys import Keys
 from coord._consensus.wire.client_messages import DRAIN
+from coord._host.processes import open_process, this_process
 from coord._member.clients.queries import QueryService
 from coord._platform import gil, spawn
-from coord._platform.processes import open_process, this_process
 from real.opening.fixtures import Opener
 from real.opening.harness import SMALL, ManyProcesses
 from real.opening.helper_processes import gone, serves_while_the_gil_is_held

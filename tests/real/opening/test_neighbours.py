@@ -23,11 +23,11 @@ from coord._consensus.raft.batch import ENTRY_OVERHEAD_BYTES
 from coord._consensus.storage.directory import open_directory
 from coord._consensus.wire.frame import Identity
 from coord._consensus.wire.peer_messages import MemberAlive
+from coord._host.processes import ProcessRegistry, this_process
 from coord._member.clients.dead_owners import CLIENTS, DeadOwners
 from coord._member.lease_file import LeaseFile
 from coord._member.replica import member_of
 from coord._platform.clock import clock
-from coord._platform.processes import ProcessRegistry, this_process
 from real.cli.holding import HoldClient
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until

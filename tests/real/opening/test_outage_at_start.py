@@ -10,10 +10,10 @@ import pytest
 import coord
 import coord.aio
 import coord.contrib.asgi
+from coord._concurrency import call_queues
+from coord._lifecycle import start_threads
 from coord._logs import logs
-from coord._platform import call_queues
 from coord._process import frameworks, gunicorn
-from coord._process.coordinators import start_threads
 from coord.aio import bridge
 from coord.aio.bridge import spawn
 from coord.errors import HandshakeFailed

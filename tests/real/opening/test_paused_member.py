@@ -18,7 +18,7 @@ from coord._backends.control import client
 from coord._backends.control.listener import address_in
 from coord._consensus.storage import holder
 from coord._features.calls import outage_monitor
-from coord._platform.processes import can_inspect_processes, is_paused
+from coord._host.processes import can_inspect_processes, is_paused
 from coord.cli.cluster import status
 from coord.cli.diagnostics.checks import MemberSetup, check_response
 from coord.transports import hangup

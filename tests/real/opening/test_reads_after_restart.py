@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from coord._consensus.storage.wal import WriteAheadLog
-from coord._features.coordinator import backend_of
+from coord._coordinator.coordinator import backend_of
 from coord._member.replica import member_of
 from support.waiting import MAX_WAIT, until
 

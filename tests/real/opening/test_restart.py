@@ -14,8 +14,8 @@ import pytest
 import coord
 from coord._backends.client import ClientBackend
 from coord._backends.shared import SharedBackend
-from coord._process.coordinators import lifecycle
-from coord._records.names import ELECTION
+from coord._consensus.names import ELECTION
+from coord._lifecycle import lifecycle
 from real.opening.fixtures import SMALL, Opener
 from support.waiting import MAX_WAIT, until
 

@@ -20,10 +20,10 @@ from coord._consensus.machine.transaction_rows import stem_of
 from coord._consensus.storage import liveness
 from coord._consensus.storage.directory import read_identity
 from coord._consensus.storage.files import OsFiles
+from coord._host.processes import this_process
 from coord._member.clients.dead_owners import _Neighbour, _read_dead_member
 from coord._member.replica import member_of
 from coord._platform.clock import clock
-from coord._platform.processes import this_process
 from support.command_line import run_forked
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until

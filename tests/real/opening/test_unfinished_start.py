@@ -14,8 +14,8 @@ import pytest
 import coord
 from coord._backends.shared import SharedBackend
 from coord._consensus.storage.directory import is_locked
+from coord._lifecycle import start_threads
 from coord._logs import logs
-from coord._process.coordinators import start_threads
 from support.slow import slow
 from support.waiting import MAX_WAIT, until
 

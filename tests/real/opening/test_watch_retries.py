@@ -9,10 +9,10 @@ import pytest
 import coord
 import coord.aio
 from coord._features.config import retrying
+from coord._lifecycle import start_threads
 from coord._logs import logs
 from coord._platform import forks
 from coord._process import frameworks
-from coord._process.coordinators import start_threads
 from coord.errors import HandshakeFailed
 from support.waiting import MAX_WAIT, until
 

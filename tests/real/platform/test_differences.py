@@ -14,8 +14,8 @@ import pytest
 
 import coord
 from coord._backends.control.listener import address_in
+from coord._concurrency.threads import wait_in_slices
 from coord._platform.platforms import is_command
-from coord._platform.threads import wait_in_slices
 from coord._text.time_text import parse_time
 from coord.cli.diagnostics import checks, measure
 from coord.cli.main import main

@@ -13,11 +13,11 @@ from prometheus_client import CollectorRegistry
 
 import coord
 from coord._backends import extras
+from coord._concurrency.threads import Dispatcher, LoopFuture, ReentrantEvent
 from coord._features.calls.caller import caller_of
 from coord._logs import logs
 from coord._platform import forks
 from coord._platform.statements import InterruptSafeCondition
-from coord._platform.threads import Dispatcher, LoopFuture, ReentrantEvent
 from coord.metrics import collector, local
 from coord.metrics.periodic_writer import PeriodicWriter
 from support.interruptions import Interrupt, interrupt_everywhere
@@ -117,7 +117,8 @@ def test_log_writer(monkeypatch, has_threads):
     monkeypatch.setattr(logs._Writer, "_should_write", lambda self, record: True)
     writer = logs._Writer()
     record = logging.makeLogRecord({})
-    for error in interrupt_everywhere(lambda: writer.take(Mock(), record, None), ("coord._platform.",)):
+    packages = "coord._platform.", "coord._concurrency."
+    for error in interrupt_everywhere(lambda: writer.take(Mock(), record, None), packages):
         logger = Mock()
         writer.take(logger, record, None)
         until(lambda logger=logger: logger.handle.called and not writer._writing.locked(), repr(error), interval=0.001)

@@ -7,9 +7,9 @@ from contextlib import closing
 
 import pytest
 
-from coord._platform import lock_files
+from coord._host import lock_files
+from coord._host.lock_files import LockFile, probe
 from coord._platform.file_locks import lock, try_lock
-from coord._platform.lock_files import LockFile, probe
 
 pytestmark = pytest.mark.posix
 

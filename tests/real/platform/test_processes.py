@@ -15,8 +15,9 @@ import pytest
 
 import coord
 from coord._consensus.storage import liveness
-from coord._platform import files, process_locks, processes
-from coord._platform.processes import has_exited, is_abandoned, is_running, look_up, publish
+from coord._host import process_locks, processes
+from coord._host.processes import has_exited, is_abandoned, is_running, look_up, publish
+from coord._platform import files
 from support.waiting import MAX_WAIT, until
 
 pytestmark = pytest.mark.ported
@@ -29,7 +30,7 @@ NUMBER = 7
 #: Runs each line of its input.
 CHILD = """
 import os, sys, threading
-from coord._platform import processes
+from coord._host import processes
 vars(os).pop("pidfd_open", None)
 if sys.argv[1] == "lock":
     processes._host = lambda: open("/missing")

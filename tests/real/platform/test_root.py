@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 import coord
-from coord._platform.ownership import keep_owner
+from coord._host.ownership import keep_owner
 from real.platform.other_users import OTHER_UID, as_other_user
 from support.command_line import output
 

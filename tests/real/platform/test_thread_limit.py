@@ -7,8 +7,8 @@ from contextlib import contextmanager
 import pytest
 
 import coord
+from coord._extensions.recipes.shards.worker import WORKERS
 from coord._features.calls.caller import caller_of
-from coord._features.recipes.shards.worker import WORKERS
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 

@@ -12,7 +12,7 @@ import pytest
 import coord
 from coord._backends.postgres.neighbours import Neighbours
 from coord._features.calls.caller import caller_of
-from coord._platform import processes
+from coord._host import processes
 from support.waiting import MAX_WAIT, until
 
 _HOLDER = """

@@ -25,8 +25,8 @@ from coord._backends.postgres.address import parse
 from coord._backends.postgres.connection import Connection
 from coord._backends.postgres.link import is_wrong_password
 from coord._features.calls import outage_monitor
+from coord._lifecycle import start_threads
 from coord._logs import logs
-from coord._process.coordinators import start_threads
 from support import databases
 from support.certificates import certificate
 from support.pages import inline

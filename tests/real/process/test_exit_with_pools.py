@@ -193,7 +193,7 @@ started.wait()
 
 def test_work_ends_before_the_exit_handlers_and_does_not_resume(tmp_path):
     program = """
-from coord._features.jobs.timer import TIMER
+from coord._extensions.jobs.timer import TIMER
 main()
 atexit.register(lambda: print(threading.main_thread().is_alive(), TIMER.get(here._caller).may_run))
 """

@@ -12,9 +12,10 @@ from functools import partial
 import pytest
 
 import coord
-from coord._features.transactions.participants.base import BestEffort
+from coord._concurrency import threads
+from coord._extensions.transactions.participants.base import BestEffort
 from coord._logs import logs
-from coord._platform import forks, threads
+from coord._platform import forks
 from coord.testing.participants import HookedParticipant
 from coord.transports.inline_connection import InlineConnection
 from support.time_limits import SoftTimeLimit, assert_reaches_caller, expire, run_handler

@@ -9,8 +9,8 @@ import weakref
 import pytest
 
 import coord
+from coord._concurrency import threads
 from coord._logs import logs
-from coord._platform import threads
 from support.time_limits import assert_reaches_caller
 from support.waiting import MAX_WAIT, until
 

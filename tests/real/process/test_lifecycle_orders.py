@@ -10,8 +10,8 @@ import pytest
 
 import coord
 from coord._backends.client import ClientBackend
+from coord._coordinator.coordinator import set_backend
 from coord._features.calls.caller import caller_of
-from coord._features.coordinator import set_backend
 from coord._process import startups
 from support.waiting import MAX_WAIT, until
 

@@ -13,9 +13,9 @@ import pytest
 import coord
 import coord.aio
 from coord._client.stop_state import StopPhase
+from coord._extensions.jobs.recorder import RunRecorder
 from coord._features.calls.caller import caller_of
-from coord._features.jobs.recorder import RunRecorder
-from coord._features.jobs.stacks import stack_of
+from coord._features.stacks import stack_of
 from coord._features.stopping import procedure
 from coord._logs import logs
 from support.node_group import STEADY

@@ -5,8 +5,8 @@ from datetime import datetime, timedelta
 import pytest
 
 import coord
-from coord._features.jobs.once import records
-from coord._features.jobs.records import record_path
+from coord._extensions.jobs.once import records
+from coord._extensions.jobs.records import record_path
 from real.released.stored_groups import needs_clock, unpack_archive
 from support.waiting import MAX_WAIT
 

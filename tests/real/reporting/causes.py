@@ -197,7 +197,7 @@ def unreadable_jobs(site, monkeypatch):
         raise coord.Unavailable("The read timed out.")
 
     # A real outage would also prevent the rest of the report, which makes the group `unreachable` instead.
-    monkeypatch.setattr("coord._features.dashboard.job_cache.read_failures", time_out)
+    monkeypatch.setattr("coord._extensions.dashboard.job_cache.read_failures", time_out)
     return Caused(site.join("web"), site.group)
 
 

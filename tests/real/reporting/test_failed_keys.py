@@ -5,9 +5,9 @@ from contextlib import suppress
 import pytest
 from prometheus_client import CollectorRegistry, generate_latest
 
+from coord._extensions.jobs.listing import records_of
+from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.calls.caller import caller_of
-from coord._features.jobs.listing import records_of
-from coord._features.jobs.store import CoordinatorStore
 from real.dashboard.viewer import Viewer, patient_actions  # noqa: F401
 from real.reporting.sites import BACKENDS, ETCD, fail, set_thresholds
 from support.exposition import Page, await_values
@@ -64,7 +64,7 @@ def test_consecutive_failures_need_neither_a_listing_nor_several_keys(site, monk
 
 @pytest.mark.parametrize("backend", [ETCD])
 def test_etcd_returns_only_the_latest_records_of_a_job(site, monkeypatch):
-    monkeypatch.setattr("coord._features.jobs.selection.RECENT_MAX", 2)
+    monkeypatch.setattr("coord._extensions.jobs.selection.RECENT_MAX", 2)
     web = site.join("web")
 
     def keys_after(name, keys):

@@ -6,11 +6,11 @@ import pytest
 
 import coord
 from coord._consensus.wire.version import NEWEST
+from coord._extensions.jobs import cleanup as job_cleanup
+from coord._extensions.jobs import operations
+from coord._extensions.jobs.once import records
+from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.calls.caller import caller_of
-from coord._features.jobs import cleanup as job_cleanup
-from coord._features.jobs import operations
-from coord._features.jobs.once import records
-from coord._features.jobs.store import CoordinatorStore
 from support.waiting import MAX_WAIT, until
 
 

@@ -18,10 +18,11 @@ from coord._consensus.storage import disk, liveness
 from coord._consensus.storage.directory import is_locked
 from coord._consensus.storage.files import OsFiles
 from coord._consensus.storage.unsynced import MARKER
-from coord._features import unserved
+from coord._coordinator import unserved
 from coord._features.calls.caller import caller_of
+from coord._host import lock_files
 from coord._logs import logs
-from coord._platform import containers, lock_files
+from coord._platform import containers
 from coord.transports.address import parse_bind
 from support.downtime import age_record
 from support.waiting import MAX_WAIT, until

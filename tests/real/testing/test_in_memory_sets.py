@@ -8,8 +8,8 @@ import pytest
 
 import coord
 import coord.aio
+from coord._consensus.names import item_job
 from coord._records.job_keys import retry_path
-from coord._records.names import item_job
 from coord.testing import in_memory, skip_retry_delays
 from support.overdue_schedules import LONG_PERIOD
 from support.schedule_sets import HOUR, PAST, item_keys

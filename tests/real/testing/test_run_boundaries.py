@@ -260,7 +260,7 @@ def test_a_production_process_gets_the_real_group(run, real_keys, kind):
 
 UNSERVED = """
 import unittest
-from coord._process.coordinators import serving
+from coord._lifecycle import serving
 from coord._reporting import monitor
 from shop import coord, here
 from support.waiting import until

@@ -8,8 +8,8 @@ import sys
 
 from main import app, place_order
 
-from coord._features.transactions import recovery
-from coord._features.transactions.participants.postgresql_prepare import Prepared
+from coord._extensions.transactions import recovery
+from coord._extensions.transactions.participants.postgresql_prepare import Prepared
 
 recovery._ROUND_SECONDS = 0.2
 

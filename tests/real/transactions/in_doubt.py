@@ -8,7 +8,7 @@ from sqlalchemy import orm
 
 import coord
 import coord.aio
-from coord._features.transactions.participants.adapt import adapt
+from coord._extensions.transactions.participants.adapt import adapt
 from coord.testing.participants import HookedParticipant
 from support.databases import write
 

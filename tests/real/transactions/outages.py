@@ -10,7 +10,7 @@ import psycopg2
 import pytest
 
 import coord
-from coord._features.transactions.participants.adapt import adapt
+from coord._extensions.transactions.participants.adapt import adapt
 from coord.testing.participants import HookedParticipant
 from support.databases import connect
 

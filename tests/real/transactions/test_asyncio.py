@@ -19,8 +19,8 @@ from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, async_ses
 
 import coord
 import coord.aio
-from coord._features.transactions.participants.adapt import adapt
-from coord._process.coordinators.serving import KitMode
+from coord._extensions.transactions.participants.adapt import adapt
+from coord._lifecycle.serving import KitMode
 from coord.aio.resources import wait_on
 from coord.testing import check_participant
 from coord.testing.participants import HookedParticipant

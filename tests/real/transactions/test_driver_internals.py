@@ -14,9 +14,9 @@ from sqlalchemy import Column, Integer, MetaData, NullPool, Table, create_engine
 from sqlalchemy.engine import Dialect
 from sqlalchemy.orm import Session, SessionTransaction
 
-from coord._features.transactions import pools
-from coord._features.transactions.participants import asyncpg_driver, django, sqlalchemy
-from coord._features.transactions.participants.adapt import adapt
+from coord._extensions.transactions import pools
+from coord._extensions.transactions.participants import asyncpg_driver, django, sqlalchemy
+from coord._extensions.transactions.participants.adapt import adapt
 from coord.errors import ConfigurationError
 from support.databases import dsn
 from support.internals import relies_on
@@ -72,8 +72,8 @@ def test_asyncpg(postgres):
 DJANGO = """
 from django import conf, db, setup, test
 from coord import ConfigurationError
-from coord._features.transactions.participants.adapt import adapt
-from coord._features.transactions.participants.django import _is_from_test_case
+from coord._extensions.transactions.participants.adapt import adapt
+from coord._extensions.transactions.participants.django import _is_from_test_case
 
 conf.settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}})
 setup()

@@ -7,9 +7,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from coord._features.transactions import ending
-from coord._features.transactions.participants.postgresql_prepare import Prepared
-from coord._features.transactions.participants.psycopg_drivers import _Psycopg, _Psycopg3
+from coord._extensions.transactions import ending
+from coord._extensions.transactions.participants.postgresql_prepare import Prepared
+from coord._extensions.transactions.participants.psycopg_drivers import _Psycopg, _Psycopg3
 from real.transactions.cases import on, transact
 
 

@@ -18,7 +18,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, async_ses
 
 import coord
 import coord.aio
-from coord._features.transactions.participants.base import BestEffort
+from coord._extensions.transactions.participants.base import BestEffort
 from real.transactions.async_drivers import asyncpg_dsn, engine_of
 from support.databases import connect
 from support.simulated_databases import Database

@@ -9,9 +9,9 @@ import psycopg
 import pytest
 
 import coord
-from coord._features.transactions.participants.adapt import adapt
-from coord._features.transactions.participants.postgresql_prepare import Prepared
-from coord._features.transactions.participants.sqlite import SQLite
+from coord._extensions.transactions.participants.adapt import adapt
+from coord._extensions.transactions.participants.postgresql_prepare import Prepared
+from coord._extensions.transactions.participants.sqlite import SQLite
 from coord.testing import check_participant
 from real.transactions.cases import SQLITE_MODES, on, on_postgres, transact
 from support.databases import Postgres, connect, dsn, make_sqlite, read, run, write

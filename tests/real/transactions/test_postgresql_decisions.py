@@ -9,8 +9,8 @@ import psycopg
 import pytest
 
 import coord
-from coord._features.transactions.participants.adapt import adapt
-from coord._features.transactions.participants.base import FORMAT_ID
+from coord._extensions.transactions.participants.adapt import adapt
+from coord._extensions.transactions.participants.base import FORMAT_ID
 from coord._logs import logs
 from real.transactions.cases import on, transact
 from support.databases import dsn, run, write

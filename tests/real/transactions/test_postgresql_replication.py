@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 
 import coord
-from coord._features.transactions.participants.adapt import adapt
+from coord._extensions.transactions.participants.adapt import adapt
 from real.transactions.cases import transact
 from support.databases import DRIVERS, connect, read, run
 from support.standby import Standby

@@ -10,8 +10,8 @@ import pytest
 
 import coord
 import coord.aio
-from coord._features.transactions.participants.adapt import adapt
-from coord._features.transactions.participants.base import FORMAT_ID
+from coord._extensions.transactions.participants.adapt import adapt
+from coord._extensions.transactions.participants.base import FORMAT_ID
 from real.transactions.cases import on, on_postgres, transact
 from support.databases import Postgres, connect, dsn, read, run, write
 from support.pgbouncer import PgBouncer

@@ -11,8 +11,8 @@ import pytest
 import sqlalchemy
 
 import coord
-from coord._features.transactions.participants.adapt import adapt
-from coord._features.transactions.resource import Resource
+from coord._extensions.transactions.participants.adapt import adapt
+from coord._extensions.transactions.resource import Resource
 from coord.testing.participants import HookedParticipant
 from support.databases import connect, dsn, read, write
 from support.standby import Standby

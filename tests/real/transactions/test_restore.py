@@ -11,10 +11,10 @@ import pytest
 
 import coord
 from coord._consensus.machine import commands
+from coord._extensions.transactions.participants.adapt import adapt
+from coord._extensions.transactions.participants.base import FORMAT_ID
+from coord._extensions.transactions.records import TransactionRecords
 from coord._features.calls.caller import caller_of
-from coord._features.transactions.participants.adapt import adapt
-from coord._features.transactions.participants.base import FORMAT_ID
-from coord._features.transactions.records import TransactionRecords
 from coord.testing.participants import HookedParticipant
 from real.cli.recovered_groups import saved_file
 from real.transactions.in_doubt import leave_in_doubt

@@ -20,7 +20,7 @@ from sqlalchemy import orm
 from sqlalchemy.ext.asyncio import create_async_engine
 
 import coord
-from coord._features.transactions.participants.driver_errors import is_transient, is_transient_for_participant
+from coord._extensions.transactions.participants.driver_errors import is_transient, is_transient_for_participant
 from support.databases import connect, make_sqlite, run, write
 from support.waiting import MAX_WAIT, until
 

@@ -9,7 +9,7 @@ import sqlalchemy
 from sqlalchemy import event, orm, text
 
 import coord
-from coord._features.transactions.participants.adapt import adapt
+from coord._extensions.transactions.participants.adapt import adapt
 from coord.testing.participants import HookedParticipant
 from real.transactions.cases import Database, on, on_postgres
 from real.transactions.engines import engine_of

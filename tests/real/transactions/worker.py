@@ -12,8 +12,8 @@ from functools import partial
 
 import coord
 from coord._consensus.machine import commands
-from coord._features.transactions.commit import Commit
-from coord._features.transactions.participants.adapt import adapt
+from coord._extensions.transactions.commit import Commit
+from coord._extensions.transactions.participants.adapt import adapt
 from coord.testing.participants import HookedParticipant
 from support import member_program
 from support.databases import connect, write

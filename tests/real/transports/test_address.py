@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from coord._platform.dns import Lookup
+from coord._concurrency.dns import Lookup
 from coord.errors import ConfigurationError
 from coord.transports import link
 from coord.transports.address import is_local, look_up, parse_bind, parse_peer

@@ -6,8 +6,8 @@ from queue import Queue
 
 import pytest
 
+from coord._concurrency.threads import ReentrantEvent
 from coord._platform.sockets import AF_UNIX
-from coord._platform.threads import ReentrantEvent
 from coord.transports import hangup, poller
 from coord.transports.address import Target
 from coord.transports.hangup import await_hangup

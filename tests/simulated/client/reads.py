@@ -16,12 +16,12 @@ from typing import Any
 
 import coord
 from coord._client.loop import Loop
+from coord._concurrency.threads import Waiter
 from coord._consensus.machine import commands
 from coord._consensus.raft.batch import Batch
 from coord._features.calls.caller import Caller
 from coord._features.calls.config_writes import put_arguments
 from coord._features.calls.remote_view import RemoteView
-from coord._platform.threads import Waiter
 from coord.testing.process import SimProcess
 from simulated.client.simulation import NAMES, OPTIONS, ClientSimulation, SimClient
 

@@ -6,7 +6,7 @@ import math
 from collections.abc import Callable, Collection
 
 from coord._backends.dns_seeds import IDLE_SECONDS, URGENT_SECONDS
-from coord._platform.dns import DnsAnswer
+from coord._concurrency.dns import DnsAnswer
 from coord.testing.timeline import Timeline
 
 _LOOKUP_SECONDS = 0.004

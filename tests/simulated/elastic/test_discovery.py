@@ -4,10 +4,10 @@ import math
 
 import pytest
 
+from coord._concurrency.dns import DnsAnswer
 from coord._consensus.wire.peer_messages import BootstrapMessage
 from coord._consensus.wire.version import NEWEST
 from coord._member.discovery import Discovery
-from coord._platform.dns import DnsAnswer
 from coord.errors import IdentityError, StorageError
 from coord.testing.network import NetworkConditions
 from coord.transports.base import UNNAMED_PREFIX

@@ -4,12 +4,12 @@ from functools import partial
 
 import pytest
 
+from coord._consensus.names import election_lock
+from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.calls.caller import caller_of
 from coord._features.elections.transfers.listing import list_elections
 from coord._features.elections.transfers.operation import transfer
-from coord._features.jobs.store import CoordinatorStore
 from coord._logs import logs
-from coord._records.names import election_lock
 from coord._reporting.facts import facts_in
 from coord._reporting.failure_rows import read_failures, with_failures
 from coord._reporting.problems import find_problems

@@ -13,11 +13,11 @@ from typing import Any
 import pytest
 
 import coord
-from coord._features.recipes import party as parties
-from coord._features.recipes.barrier import COUNT_MAX, Barrier, DoubleBarrier
-from coord._features.recipes.counter import Counter
-from coord._features.recipes.party import Party
-from coord._features.recipes.reconciler import Reconciler
+from coord._extensions.recipes import party as parties
+from coord._extensions.recipes.barrier import COUNT_MAX, Barrier, DoubleBarrier
+from coord._extensions.recipes.counter import Counter
+from coord._extensions.recipes.party import Party
+from coord._extensions.recipes.reconciler import Reconciler
 from coord._features.usage.arguments import NAME_BYTES_MAX
 from coord._logs import logs
 from coord.testing import Group
@@ -1043,8 +1043,8 @@ def test_nothing_remains_of_double_barriers_that_were_left(group: Group) -> None
 
 @pytest.fixture
 def gate_ttl(monkeypatch: pytest.MonkeyPatch) -> int:
-    monkeypatch.setattr("coord._features.recipes.barrier._GATE_TTL", 30 * 10**9)
-    monkeypatch.setattr("coord._features.recipes.barrier._RENEWAL_SECONDS", 10)
+    monkeypatch.setattr("coord._extensions.recipes.barrier._GATE_TTL", 30 * 10**9)
+    monkeypatch.setattr("coord._extensions.recipes.barrier._RENEWAL_SECONDS", 10)
     return 30
 
 

@@ -10,9 +10,9 @@ import coord
 from coord._consensus.machine import commands
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.raft.batch import encode_entry
+from coord._extensions.jobs.definition import DECLARED
+from coord._extensions.jobs.timer import TIMER
 from coord._features.calls.caller import caller_of
-from coord._features.jobs.definition import DECLARED
-from coord._features.jobs.timer import TIMER
 from coord._reporting.job_index import job_summaries
 from coord.testing import Group
 from support.production import with_follower_commit

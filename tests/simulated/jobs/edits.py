@@ -14,10 +14,10 @@ from unittest.mock import patch
 import coord
 from coord._consensus.machine.config_store import ConfigStore
 from coord._consensus.machine.values import decode_value
-from coord._features.jobs.successes import due_of
+from coord._consensus.names import has_item
+from coord._extensions.jobs.successes import due_of
 from coord._records.job_items import timetable_path
 from coord._records.job_summary import RECORDS, job_of
-from coord._records.names import has_item
 from coord._records.timetable import period_key, stored_timetable
 from simulated.jobs.clients import ClientDeployment
 from simulated.jobs.deployment import NOON

@@ -12,10 +12,10 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 import coord
+from coord._extensions.jobs import operations
+from coord._extensions.jobs.records import record_path
+from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.calls.caller import caller_of
-from coord._features.jobs import operations
-from coord._features.jobs.records import record_path
-from coord._features.jobs.store import CoordinatorStore
 from coord._records.job_attempts import attempts_in
 from coord._records.timetable import period_key
 from simulated.jobs.clients import ClientDeployment

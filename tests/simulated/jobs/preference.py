@@ -12,11 +12,11 @@ import math
 import random
 from unittest.mock import patch
 
+from coord._extensions.jobs import turn
+from coord._extensions.jobs.definition import DECLARED
+from coord._extensions.jobs.plan import Jitter
+from coord._extensions.jobs.timer import TIMER
 from coord._features.calls.caller import caller_of
-from coord._features.jobs import turn
-from coord._features.jobs.definition import DECLARED
-from coord._features.jobs.plan import Jitter
-from coord._features.jobs.timer import TIMER
 from simulated.jobs.deployment import HOUR, MINUTE, utc
 
 START = utc("2026-01-20 14:00")

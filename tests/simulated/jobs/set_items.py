@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from coord._records.names import has_item
+from coord._consensus.names import has_item
 from simulated.jobs.deployment import NOON, Run
 
 

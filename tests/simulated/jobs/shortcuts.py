@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.calls.caller import caller_of
-from coord._features.jobs.store import CoordinatorStore
 from coord._logs import logs
 from simulated.jobs.deployment import NOON
 

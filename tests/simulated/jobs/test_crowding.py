@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from coord._features.jobs import crowding
-from coord._features.jobs.timer import Timer
+from coord._extensions.jobs import crowding
+from coord._extensions.jobs.timer import Timer
 from simulated.jobs.deployment import HOUR, NOON
 
 JOBS = 9

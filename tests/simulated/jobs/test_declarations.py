@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 import coord
+from coord._extensions.jobs.definition import DECLARED
+from coord._extensions.jobs.invocation import JOB_NAMES
+from coord._extensions.jobs.listing import serving_workers
+from coord._extensions.jobs.plan import Jitter
+from coord._extensions.jobs.timer import TIMER
+from coord._extensions.jobs.turn import Turn
 from coord._features.calls.caller import caller_of
-from coord._features.jobs.definition import DECLARED
-from coord._features.jobs.invocation import JOB_NAMES
-from coord._features.jobs.listing import serving_workers
-from coord._features.jobs.plan import Jitter
-from coord._features.jobs.timer import TIMER
-from coord._features.jobs.turn import Turn
 from coord.testing import Group
 from simulated.jobs.deployment import DAY, HOUR, MINUTE, NOON
 from simulated.jobs.long_run import memory_of
@@ -188,7 +188,7 @@ def test_changing_schedules_leaks_neither_memory_nor_keys(single):
 
 
 def test_a_lasting_problem_does_not_keep_past_problems_in_memory(single, monkeypatch):
-    monkeypatch.setattr("coord._features.jobs.timer._REPORT_SECONDS", 5)
+    monkeypatch.setattr("coord._extensions.jobs.timer._REPORT_SECONDS", 5)
     caller = caller_of(single["a"])
     single.declare(2)
     DECLARED.get(caller)["job"].can_run = lambda: False

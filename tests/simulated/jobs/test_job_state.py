@@ -8,10 +8,10 @@ from contextlib import suppress
 import pytest
 
 import coord
+from coord._extensions.jobs import operations
+from coord._extensions.jobs.listing import find_job, list_jobs
+from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.calls.caller import caller_of
-from coord._features.jobs import operations
-from coord._features.jobs.listing import find_job, list_jobs
-from coord._features.jobs.store import CoordinatorStore
 from coord._logs import logs
 from coord._records.job_pause import pause_path
 from coord._reporting.job_index import job_summaries

@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 
 import coord
+from coord._extensions.jobs import operations
+from coord._extensions.jobs.listing import list_jobs
+from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.calls.caller import caller_of
-from coord._features.jobs import operations
-from coord._features.jobs.listing import list_jobs
-from coord._features.jobs.store import CoordinatorStore
 from coord._reporting.job_index import job_summaries
 from simulated.jobs.clients import ClientDeployment
 from simulated.jobs.deployment import NOON

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 import coord
+from coord._extensions.jobs import operations
+from coord._extensions.jobs.listing import list_jobs
+from coord._extensions.jobs.undeclared import count_hour
 from coord._features.calls.caller import caller_of
-from coord._features.jobs import operations
-from coord._features.jobs.listing import list_jobs
-from coord._features.jobs.undeclared import count_hour
 from simulated.jobs.clients import ClientDeployment
 from simulated.jobs.deployment import DAY, HOUR, MINUTE, NOON, utc
 from simulated.jobs.shortcuts import seconds, store

@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 import coord
-from coord._features.jobs import rules as job_rules
-from coord._features.jobs.once import records
-from coord._features.jobs.records import RECORDS
+from coord._extensions.jobs import rules as job_rules
+from coord._extensions.jobs.once import records
+from coord._extensions.jobs.records import RECORDS
 from coord.testing import Group
 from support.slow import slow
 

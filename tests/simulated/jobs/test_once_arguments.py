@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 import coord
-from coord._features.jobs.once import records
+from coord._extensions.jobs.once import records
 from coord.testing import Group
 
 pytestmark = pytest.mark.quick

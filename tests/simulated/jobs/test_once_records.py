@@ -10,12 +10,12 @@ from contextlib import ExitStack
 import pytest
 
 import coord
+from coord._extensions.jobs import cleanup as job_cleanup
+from coord._extensions.jobs.once import JobSettings, records
+from coord._extensions.jobs.records import NEWEST, RETRY_DELAYS, record_path
+from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.callables import Decorated
 from coord._features.calls.caller import caller_of
-from coord._features.jobs import cleanup as job_cleanup
-from coord._features.jobs.once import JobSettings, records
-from coord._features.jobs.records import NEWEST, RETRY_DELAYS, record_path
-from coord._features.jobs.store import CoordinatorStore
 from coord._logs import logs
 from coord.testing import Group
 from support.slow import slow

@@ -9,13 +9,13 @@ from urllib.error import HTTPError
 import pytest
 
 import coord
+from coord._extensions.jobs import operations
+from coord._extensions.jobs.check import ScheduleCheck
+from coord._extensions.jobs.definition import DECLARED
+from coord._extensions.jobs.invocation import JobInvocation
+from coord._extensions.jobs.listing import find_job
+from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.calls.caller import caller_of
-from coord._features.jobs import operations
-from coord._features.jobs.check import ScheduleCheck
-from coord._features.jobs.definition import DECLARED
-from coord._features.jobs.invocation import JobInvocation
-from coord._features.jobs.listing import find_job
-from coord._features.jobs.store import CoordinatorStore
 from coord.testing import Group
 from simulated.jobs.deployment import DAY, HOUR, MINUTE, NOON
 from simulated.jobs.shortcuts import fail, logged, seconds, store

@@ -6,9 +6,9 @@ import pytest
 
 import coord
 from coord._client.stop_state import StopPhase
+from coord._extensions.jobs.listing import find_job
+from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.calls.caller import caller_of
-from coord._features.jobs.listing import find_job
-from coord._features.jobs.store import CoordinatorStore
 from coord._features.stopping import procedure
 from simulated.jobs.clients import ClientDeployment
 from simulated.jobs.deployment import NOON

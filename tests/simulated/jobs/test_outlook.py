@@ -9,10 +9,10 @@ import shlex
 import pytest
 
 import coord
+from coord._consensus.names import item_job
+from coord._extensions.jobs.listing import list_jobs
+from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.calls.caller import caller_of
-from coord._features.jobs.listing import list_jobs
-from coord._features.jobs.store import CoordinatorStore
-from coord._records.names import item_job
 from coord._records.timetable import period_key
 from coord._reporting.facts import Facts
 from coord._reporting.work_problems import work_problems

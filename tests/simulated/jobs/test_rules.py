@@ -7,7 +7,7 @@ import logging
 
 import pytest
 
-from coord._features.jobs.records import record_path
+from coord._extensions.jobs.records import record_path
 from coord._logs import logs
 from simulated.jobs.deployment import DAY, HOUR, MINUTE, NOON, utc
 from simulated.jobs.shortcuts import fail, seconds

@@ -7,12 +7,12 @@ from collections import Counter
 import pytest
 
 import coord
+from coord._extensions.jobs.listing import find_job
+from coord._extensions.jobs.plan import Jitter
+from coord._extensions.jobs.sets import feed, handle, store
+from coord._extensions.jobs.timer import TIMER
 from coord._features.calls.caller import caller_of
 from coord._features.calls.outage_monitor import OutageMonitor
-from coord._features.jobs.listing import find_job
-from coord._features.jobs.plan import Jitter
-from coord._features.jobs.sets import feed, handle, store
-from coord._features.jobs.timer import TIMER
 from simulated.jobs.clients import ClientDeployment
 from simulated.jobs.deployment import DAY, HOUR, NOON
 from simulated.jobs.edits import Edits, moment

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from coord._features.jobs import startup_log
+from coord._extensions.jobs import startup_log
 from coord._logs import logs
 from simulated.jobs.deployment import NOON
 from support.waiting import MAX_WAIT

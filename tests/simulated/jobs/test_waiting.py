@@ -12,14 +12,14 @@ import pytest
 
 import coord
 from coord._client.stop_state import StopPhase
+from coord._extensions.jobs import presence
+from coord._extensions.jobs.definition import DECLARED
+from coord._extensions.jobs.store import CoordinatorStore
+from coord._extensions.jobs.timer import TIMER
 from coord._features.calls.caller import caller_of
 from coord._features.calls.local_view import LocalView
 from coord._features.calls.remote_view import RemoteView
 from coord._features.config.config_map import ConfigMap
-from coord._features.jobs import presence
-from coord._features.jobs.definition import DECLARED
-from coord._features.jobs.store import CoordinatorStore
-from coord._features.jobs.timer import TIMER
 from coord._features.locks.lock import Lock
 from coord._features.stopping import procedure
 from simulated.jobs.clients import DEPLOYMENTS

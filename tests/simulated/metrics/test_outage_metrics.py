@@ -3,7 +3,7 @@
 import pytest
 
 import coord.testing
-from coord._features.coordinator import backend_of
+from coord._coordinator.coordinator import backend_of
 
 pytestmark = pytest.mark.quick
 

@@ -9,7 +9,7 @@ import pytest
 import coord
 from coord._consensus.machine.roster import Roster, Seat
 from coord._consensus.paxos.operations import INCREMENT, RegisterCall
-from coord._features.register import CACHE_SECONDS
+from coord._extensions.register import CACHE_SECONDS
 from coord.testing import Group
 from support.simulated_databases import Database
 from support.storage_state import segment_count

@@ -2,7 +2,7 @@
 
 import pytest
 
-from coord._records.names import election_lock
+from coord._consensus.names import election_lock
 from simulated.postgres.virtual_group import Group
 
 

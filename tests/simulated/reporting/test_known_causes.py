@@ -3,8 +3,8 @@
 import pytest
 
 import coord.testing
+from coord._coordinator.health import why_not_ready
 from coord._features.calls.caller import caller_of
-from coord._features.health import why_not_ready
 from coord._reporting.facts import Facts
 from coord._reporting.member_problems import member_problems, why_no_commit
 from coord.options import Options

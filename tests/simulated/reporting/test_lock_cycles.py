@@ -6,7 +6,7 @@ import pytest
 
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.lock_table import HoldRecord, Waiting
-from coord._records.names import election_lock, job_lock, slots_job
+from coord._consensus.names import election_lock, job_lock, slots_job
 from coord._reporting.state_report import ROWS_MAX, LockView, lock_facts
 from coord._reporting.work_problems import work_problems
 

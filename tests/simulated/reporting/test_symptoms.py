@@ -8,9 +8,9 @@ import pytest
 import coord
 import coord.testing
 from coord._backends.metric_readers import MemberReader
+from coord._extensions.jobs.listing import list_jobs
+from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.calls.caller import caller_of
-from coord._features.jobs.listing import list_jobs
-from coord._features.jobs.store import CoordinatorStore
 from coord._member.replica import member_of
 from coord._records.schedule_summary import ScheduleSummary
 from coord._reporting.facts import Facts, facts_in, report_fields
@@ -96,9 +96,9 @@ def test_a_host_whose_clock_is_ahead_measures_lateness_as_the_others_do(site, mo
     replica.survey._wall_clock = lambda: replica.wall_clock() + 600
     monkeypatch.setattr(caller.loop, "wall_clock", ahead)
     for module in "jobs.config_source", "dashboard.job_cache":
-        monkeypatch.setattr(f"coord._features.{module}.timestamp", ahead)
+        monkeypatch.setattr(f"coord._extensions.{module}.timestamp", ahead)
     # Only the test's own thread can use a group in virtual time.
-    monkeypatch.setattr("coord._features.dashboard.job_cache.start_thread", lambda thread, now: thread.run())
+    monkeypatch.setattr("coord._extensions.dashboard.job_cache.start_thread", lambda thread, now: thread.run())
     site.advance(12)
 
     monitor_of(node)()

@@ -12,8 +12,8 @@ from types import SimpleNamespace
 import pytest
 
 import coord
-from coord._features import work_failures
 from coord._features.calls.caller import caller_of
+from coord._features.elections import work_failures
 from coord._logs import logs
 from coord._records.work_failure import FAILURES
 from coord._reporting.facts import facts_in

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 import coord
+from coord._extensions.recipes.shards.worker import WORKERS, Worker
 from coord._features.calls.caller import caller_of
 from coord._features.elections.candidate import ELECTIONS
-from coord._features.recipes.shards.worker import WORKERS, Worker
 from coord._logs import logs
 from coord._records import shard_layout
 from coord.testing import Group

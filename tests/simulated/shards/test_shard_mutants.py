@@ -6,7 +6,7 @@ import itertools
 
 import pytest
 
-from coord._features.recipes.shards import ownership, planner
+from coord._extensions.recipes.shards import ownership, planner
 from coord._records import shard_layout
 from simulated.shards.deployment import Deployment
 

@@ -9,10 +9,10 @@ from coord._consensus.machine import key_commands, state_snapshot
 from coord._consensus.machine import transaction_commands as rules
 from coord._consensus.machine.outcomes import CommitHistory
 from coord._consensus.machine.transaction_table import TransactionTable
-from coord._features.transactions.commit import Commit
-from coord._features.transactions.ledger import TransactionLedger
-from coord._features.transactions.participants.decision_table import DecisionTable
-from coord._features.transactions.recovery import Branch, RecoveryRunner
+from coord._extensions.transactions.commit import Commit
+from coord._extensions.transactions.ledger import TransactionLedger
+from coord._extensions.transactions.participants.decision_table import DecisionTable
+from coord._extensions.transactions.recovery import Branch, RecoveryRunner
 from simulated.transactions.failover import FailoverSimulation
 from simulated.transactions.simulation import CommitSimulation, Violation, protocol_2
 from support.rewrite import Edit, rewritten

@@ -18,10 +18,10 @@ from coord._consensus.machine import transaction_commands
 from coord._consensus.machine.state_snapshot import read_state
 from coord._consensus.machine.transaction_table import IN_DOUBT
 from coord._consensus.wire import version
+from coord._extensions.transactions.ledger import LEDGERS
+from coord._extensions.transactions.records import TransactionRecords
 from coord._features.calls.caller import caller_of
 from coord._features.locks.hold_state import state_of
-from coord._features.transactions.ledger import LEDGERS
-from coord._features.transactions.records import TransactionRecords
 from coord.testing import Group
 from support.actors import Scheduler
 from support.production import with_follower_commit

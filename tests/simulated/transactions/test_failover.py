@@ -7,8 +7,8 @@ import pytest
 import coord
 from coord._consensus.machine import commands, outcomes
 from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._extensions.transactions.participants.base import FORMAT_ID
 from coord._features.calls.caller import caller_of
-from coord._features.transactions.participants.base import FORMAT_ID
 from coord._logs import logs
 from coord.testing import Group
 from coord.testing.participants import HookedParticipant

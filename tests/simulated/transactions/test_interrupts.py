@@ -8,9 +8,9 @@ from unittest.mock import Mock
 import pytest
 
 import coord
-from coord._features.transactions.ending import HANG_SECONDS
-from coord._features.transactions.interruption import RESOLVE_SECONDS
-from coord._features.transactions.ledger import TransactionLedger
+from coord._extensions.transactions.ending import HANG_SECONDS
+from coord._extensions.transactions.interruption import RESOLVE_SECONDS
+from coord._extensions.transactions.ledger import TransactionLedger
 from coord._logs import logs
 from coord.testing import Group
 from coord.testing.participants import HookedParticipant

@@ -10,8 +10,8 @@ from unittest.mock import Mock
 import pytest
 
 import coord
+from coord._extensions.transactions.participants.base import FORMAT_ID
 from coord._features.calls.caller import caller_of
-from coord._features.transactions.participants.base import FORMAT_ID
 from coord._logs import logs
 from coord.testing import Group
 from coord.testing.participants import HookedParticipant

@@ -9,23 +9,23 @@ from functools import partial
 from typing import Any
 
 from coord._consensus.machine.commands import PERMITS_MAX
+from coord._consensus.names import MARKER, item_of
 from coord._durations import in_seconds
+from coord._extensions.jobs.definition import Schedule, check_jitter, zone_name
+from coord._extensions.jobs.once import JobSettings
+from coord._extensions.jobs.plan import Jitter, SchedulePlan, StoredTimetable, Superseded, parse
+from coord._extensions.jobs.records import RECORDS, check_duration, check_flag, record_path
+from coord._extensions.jobs.sets.store import RECORDS_MAX, ItemStore, check_edit, completion, deletion
+from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.callables import Decorated
 from coord._features.calls.caller import Caller, CallerVar
-from coord._features.jobs.definition import Schedule, check_jitter, zone_name
-from coord._features.jobs.once import JobSettings
-from coord._features.jobs.plan import Jitter, SchedulePlan, StoredTimetable, Superseded, parse
-from coord._features.jobs.records import RECORDS, check_duration, check_flag, record_path
-from coord._features.jobs.rules import Put, Update
-from coord._features.jobs.sets.store import RECORDS_MAX, ItemStore, check_edit, completion, deletion
-from coord._features.jobs.store import CoordinatorStore
 from coord._features.locks.hold import Hold
 from coord._features.usage.arguments import check_name, check_number
 from coord._records.job_items import ANNOUNCED, timetable_path
 from coord._records.job_pause import expired_pause_path, pause_path, pause_scopes, read_pause
 from coord._records.job_trigger import Trigger
-from coord._records.names import MARKER, item_of
 from coord._records.timetable import SingleTime, Timetable, period_key, stored_timetable
+from coord._records.update import Put, Update
 from coord.errors import ConfigurationError, Conflict
 
 #: With the longest item, the name of an item's job is then still a valid job name.

@@ -13,17 +13,17 @@ from typing import Protocol
 
 from coord._client.lock_request import GRANTED, LockRequest
 from coord._client.loop import Loop
+from coord._consensus.names import items_prefix, shown_job
+from coord._extensions.jobs.check import ScheduleCheck
+from coord._extensions.jobs.definition import Schedule
+from coord._extensions.jobs.plan import Jitter, parse
+from coord._extensions.jobs.sets.definition import SKEW_SECONDS, SetDefinition
 from coord._features.config.followed import RETRY_SECONDS, Followed, value_of
-from coord._features.jobs.check import ScheduleCheck
-from coord._features.jobs.definition import Schedule
-from coord._features.jobs.plan import Jitter, parse
-from coord._features.jobs.sets.definition import SKEW_SECONDS, SetDefinition
 from coord._features.locks.hold import Hold
 from coord._features.locks.hold_state import request_of, state_of
 from coord._features.locks.lock import has_outage, new_request
 from coord._logs.logs import Log
 from coord._records.job_items import job_at, timetable_path
-from coord._records.names import items_prefix, shown_job
 from coord._records.stored_values import number_in
 from coord._records.timetable import SCHEDULES
 from coord.errors import ConfigurationError

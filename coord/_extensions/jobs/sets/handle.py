@@ -7,26 +7,26 @@ from collections.abc import Callable
 from datetime import UTC, datetime, timedelta, tzinfo
 from typing import Any, NamedTuple
 
+from coord._consensus.names import escaped_item, item_job, item_of, items_prefix
 from coord._durations import deadline_after, in_seconds
+from coord._extensions.jobs import operations
+from coord._extensions.jobs.controls import trigger_job
+from coord._extensions.jobs.definition import check_jitter, zone_name
+from coord._extensions.jobs.plan import Jitter, StoredTimetable, next_fields, parse
+from coord._extensions.jobs.project_zone import check_zone
+from coord._extensions.jobs.records import JobRun
+from coord._extensions.jobs.schedule import INJECTED, declare_set
+from coord._extensions.jobs.sets.definition import SKEW_SECONDS, SetDefinition
+from coord._extensions.jobs.sets.store import completed_dues, remove
+from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.callables import Decorated
 from coord._features.config.config_map import ConfigMap
 from coord._features.elections.redeclared import Declaration
-from coord._features.jobs import operations
-from coord._features.jobs.controls import trigger_job
-from coord._features.jobs.definition import check_jitter, zone_name
-from coord._features.jobs.plan import Jitter, StoredTimetable, next_fields, parse
-from coord._features.jobs.project_zone import check_zone
-from coord._features.jobs.records import JobRun
-from coord._features.jobs.rules import Put, Update
-from coord._features.jobs.schedule import INJECTED, declare_set
-from coord._features.jobs.sets.definition import SKEW_SECONDS, SetDefinition
-from coord._features.jobs.sets.store import completed_dues, remove
-from coord._features.jobs.store import CoordinatorStore
 from coord._features.usage.arguments import check_name
 from coord._logs.logs import Log
 from coord._records.job_items import COMPLETED, job_at, timetable_path
-from coord._records.names import escaped_item, item_job, item_of, items_prefix
 from coord._records.timetable import SCHEDULES, SingleTime, Timetable, stored_timetable
+from coord._records.update import Put, Update
 from coord.errors import ConfigurationError, Conflict, QuotaExceeded
 
 _log = Log("coord.jobs")

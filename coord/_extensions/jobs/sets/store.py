@@ -4,17 +4,18 @@ from __future__ import annotations
 
 from typing import Any
 
+from coord._consensus.names import item_of, set_of
+from coord._extensions.jobs.plan import StoredTimetable, Superseded, parse
+from coord._extensions.jobs.records import KEEP_SECONDS, NEWEST, RECORDS, RETRY_DELAYS
+from coord._extensions.jobs.rules import Period
+from coord._extensions.jobs.store import CoordinatorStore, JobStore
 from coord._features.config.config_map import Transaction
-from coord._features.jobs.plan import StoredTimetable, Superseded, parse
-from coord._features.jobs.records import KEEP_SECONDS, NEWEST, RECORDS, RETRY_DELAYS
-from coord._features.jobs.rules import Period, Put, Update
-from coord._features.jobs.store import CoordinatorStore, JobStore
 from coord._records.job_items import COMPLETED, timetable_path
 from coord._records.job_keys import retry_path
 from coord._records.job_pause import expired_pause_path, pause_path
 from coord._records.job_summary import job_of
-from coord._records.names import item_of, set_of
 from coord._records.timetable import SCHEDULES
+from coord._records.update import Put, Update
 from coord.errors import Conflict, CoordError
 
 #: An item keeps this many records, and the due times of this many completed single runs.

@@ -10,19 +10,19 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 from coord._client.stop_state import StopPhase
 from coord._consensus.machine.commands import KEY_BYTES_MAX
+from coord._consensus.names import shard_lock
 from coord._consensus.wire.owner_names import shown
+from coord._extensions.recipes.reconciler import seconds_left
+from coord._extensions.recipes.shards.ownership import Shard, ShardSettings
+from coord._extensions.recipes.shards.worker import Worker
 from coord._features.calls.caller import Caller, CallerVar, HasCaller, caller_of
 from coord._features.elections.stuck import check_stopping, warn_if_abort_is_late
 from coord._features.locks.lock import check_delay
-from coord._features.recipes.reconciler import seconds_left
-from coord._features.recipes.shards.ownership import Shard, ShardSettings
-from coord._features.recipes.shards.worker import Worker
 from coord._features.running.recording import record_loss
 from coord._features.usage import decorator_order, misuse
 from coord._features.usage.arguments import check_name, check_number
 from coord._features.usage.callbacks import check_term_function
 from coord._records import shard_layout as keys
-from coord._records.names import shard_lock
 from coord._records.shard_layout import ITEMS_MAX, Layout
 from coord.errors import ClosedError, ConfigurationError
 

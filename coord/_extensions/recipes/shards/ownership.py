@@ -10,6 +10,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
 from coord._client.lock_request import NEW, SUBMITTED, LockRequest
+from coord._concurrency.threads import THREAD_LIMIT_REMEDY
+from coord._consensus.names import shard_lock
 from coord._features.calls.caller import Caller
 from coord._features.elections import endings
 from coord._features.elections.campaign import Campaign, Owner, Task, Wording
@@ -18,22 +20,20 @@ from coord._features.elections.hooks import Hook, HookCall
 from coord._features.elections.leadership import Leadership, may_work
 from coord._features.elections.stuck import OnStuck, StuckWork
 from coord._features.elections.term import State, Term
+from coord._features.elections.work_failures import record_failure
 from coord._features.elections.yielding import resumed_at_end
 from coord._features.locks.hold_state import request_of, state_of
 from coord._features.locks.lock import lock_delay
 from coord._features.running.enclosing import working_under
 from coord._features.work import NotStarted
-from coord._features.work_failures import record_failure
 from coord._logs.logs import Log
-from coord._platform.threads import THREAD_LIMIT_REMEDY
-from coord._records.names import shard_lock
 from coord._records.shard_layout import Item, Layout
 from coord._records.work import Work
 from coord.errors import LeadershipLost
 
 if TYPE_CHECKING:
     from coord._client.loop import Loop
-    from coord._platform.threads import Dispatcher
+    from coord._concurrency.threads import Dispatcher
 
 _log = Log("coord.shards")
 

@@ -13,18 +13,18 @@ from typing import TYPE_CHECKING
 
 from coord._client.lock_request import LockRequest
 from coord._consensus.machine import commands
+from coord._consensus.names import election_lock, planner_election, shard_locks_prefix
+from coord._extensions.recipes.reconciler import RELOAD_SECONDS, Command
+from coord._extensions.recipes.shards.ownership import ShardSettings
+from coord._extensions.recipes.shards.plan import plan
 from coord._features.calls.caller import Caller
 from coord._features.elections.campaign import Campaign, Owner, Wording
 from coord._features.elections.leadership import Leadership
 from coord._features.elections.stuck import StuckWork
 from coord._features.elections.term import Cause, Term
 from coord._features.locks.hold import requirement
-from coord._features.recipes.reconciler import RELOAD_SECONDS, Command
-from coord._features.recipes.shards.ownership import ShardSettings
-from coord._features.recipes.shards.plan import plan
 from coord._logs.logs import Log
 from coord._records import shard_layout as keys
-from coord._records.names import election_lock, planner_election, shard_locks_prefix
 from coord._records.shard_layout import ITEMS_MAX, Item, Layout, StoredPlan, StoredWorker
 from coord._records.work import Work
 from coord.errors import CoordError, LeadershipLost

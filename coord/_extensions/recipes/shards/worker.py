@@ -8,12 +8,12 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from coord._consensus.machine import commands
+from coord._extensions.recipes.reconciler import RELOAD_SECONDS, Command, Reconciler
+from coord._extensions.recipes.shards.ownership import ItemCandidate, Shard, ShardSettings
+from coord._extensions.recipes.shards.planner import Planner
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.elections.campaign import Campaign
 from coord._features.elections.term import Cause
-from coord._features.recipes.reconciler import RELOAD_SECONDS, Command, Reconciler
-from coord._features.recipes.shards.ownership import ItemCandidate, Shard, ShardSettings
-from coord._features.recipes.shards.planner import Planner
 from coord._features.usage.arguments import FOREVER
 from coord._logs.logs import Log
 from coord._records import shard_layout as keys

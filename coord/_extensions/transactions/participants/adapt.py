@@ -7,22 +7,22 @@ import sys
 from functools import partial
 from typing import Any, Literal
 
-from coord._features.transactions.participants.async_session import AsyncSession
-from coord._features.transactions.participants.asyncpg_driver import Asyncpg, AsyncpgInSQLAlchemy
-from coord._features.transactions.participants.base import BEST_EFFORT, MARKABLE, RECOVERABLE, BestEffort, Participant
-from coord._features.transactions.participants.django import participant_for
-from coord._features.transactions.participants.driver import FAILED, Await, PostgresDriver
-from coord._features.transactions.participants.postgresql_marker import Marked
-from coord._features.transactions.participants.postgresql_prepare import Prepared
-from coord._features.transactions.participants.psycopg_drivers import psycopg_driver
-from coord._features.transactions.participants.sqlalchemy import (
+from coord._extensions.transactions.participants.async_session import AsyncSession
+from coord._extensions.transactions.participants.asyncpg_driver import Asyncpg, AsyncpgInSQLAlchemy
+from coord._extensions.transactions.participants.base import BEST_EFFORT, MARKABLE, RECOVERABLE, BestEffort, Participant
+from coord._extensions.transactions.participants.django import participant_for
+from coord._extensions.transactions.participants.driver import FAILED, Await, PostgresDriver
+from coord._extensions.transactions.participants.postgresql_marker import Marked
+from coord._extensions.transactions.participants.postgresql_prepare import Prepared
+from coord._extensions.transactions.participants.psycopg_drivers import psycopg_driver
+from coord._extensions.transactions.participants.sqlalchemy import (
     SQLAlchemySession,
     binds_of,
     check_sqlalchemy_version,
     connections_of,
     is_autocommit,
 )
-from coord._features.transactions.participants.sqlite import SQLite
+from coord._extensions.transactions.participants.sqlite import SQLite
 from coord.errors import ConfigurationError
 
 Mode = Literal["prepare", "marker", "best effort"] | None

@@ -6,9 +6,9 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from coord._features.transactions.participants.driver import Await
-from coord._features.transactions.participants.sqlalchemy import SQLAlchemySession
-from coord._features.transactions.participants.wrapper import Adapt
+from coord._extensions.transactions.participants.driver import Await
+from coord._extensions.transactions.participants.sqlalchemy import SQLAlchemySession
+from coord._extensions.transactions.participants.wrapper import Adapt
 
 
 class AsyncSession:

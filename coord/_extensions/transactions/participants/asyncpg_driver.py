@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
-from coord._features.transactions.participants.base import unsupported_version
-from coord._features.transactions.participants.driver import (
+from coord._extensions.transactions.participants.base import unsupported_version
+from coord._extensions.transactions.participants.driver import (
     IDLE,
     IN_TRANSACTION,
     STANDBY_WAIT,

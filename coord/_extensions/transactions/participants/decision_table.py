@@ -11,7 +11,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from coord._features.transactions.participants.base import MARKABLE, Xid
+from coord._extensions.transactions.participants.base import MARKABLE, Xid
 from coord.errors import TransactionAborted
 
 CREATE = "CREATE TABLE IF NOT EXISTS coord_decisions (id TEXT PRIMARY KEY, outcome TEXT NOT NULL)"

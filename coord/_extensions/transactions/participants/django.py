@@ -9,16 +9,16 @@ import sys
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from coord._features.transactions.participants.base import (
+from coord._extensions.transactions.participants.base import (
     BEST_EFFORT,
     RECOVERABLE,
     BestEffort,
     Xid,
     unsupported_version,
 )
-from coord._features.transactions.participants.driver import FAILED
-from coord._features.transactions.participants.driver_errors import is_transient_for_participant
-from coord._features.transactions.participants.wrapper import Adapt, Wrapper
+from coord._extensions.transactions.participants.driver import FAILED
+from coord._extensions.transactions.participants.driver_errors import is_transient_for_participant
+from coord._extensions.transactions.participants.wrapper import Adapt, Wrapper
 from coord._platform.interrupts import reraise_interrupt
 from coord.errors import ConfigurationError, TransactionAborted
 

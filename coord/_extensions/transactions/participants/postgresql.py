@@ -10,9 +10,16 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 
-from coord._features.transactions.participants.base import Xid, ended_early, failed_statement, in_transaction
-from coord._features.transactions.participants.driver import FAILED, IDLE, IN_TRANSACTION, PostgresDriver, Rows, literal
-from coord._features.transactions.participants.driver_errors import is_transient_for_participant, sqlstate
+from coord._extensions.transactions.participants.base import Xid, ended_early, failed_statement, in_transaction
+from coord._extensions.transactions.participants.driver import (
+    FAILED,
+    IDLE,
+    IN_TRANSACTION,
+    PostgresDriver,
+    Rows,
+    literal,
+)
+from coord._extensions.transactions.participants.driver_errors import is_transient_for_participant, sqlstate
 from coord.errors import ConfigurationError, TransactionAborted
 
 NO_PERMISSION, _TRANSACTION_FAILED, _NOT_A_NUMBER = "42501", "25P02", "22P02"

@@ -7,11 +7,11 @@ from collections.abc import Mapping
 from typing import Any
 from weakref import WeakKeyDictionary
 
-from coord._features.transactions.participants.base import Xid
-from coord._features.transactions.participants.decision_table import CREATE, DecisionTable
-from coord._features.transactions.participants.driver import literal
-from coord._features.transactions.participants.driver_errors import sqlstate
-from coord._features.transactions.participants.postgresql import (
+from coord._extensions.transactions.participants.base import Xid
+from coord._extensions.transactions.participants.decision_table import CREATE, DecisionTable
+from coord._extensions.transactions.participants.driver import literal
+from coord._extensions.transactions.participants.driver_errors import sqlstate
+from coord._extensions.transactions.participants.postgresql import (
     DURABLE,
     NO_PERMISSION,
     READ_COMMITTED,

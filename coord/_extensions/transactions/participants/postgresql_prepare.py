@@ -6,10 +6,10 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 from weakref import WeakKeyDictionary
 
-from coord._features.transactions.participants.base import FORMAT_ID, RECOVERABLE, Xid
-from coord._features.transactions.participants.driver import literal
-from coord._features.transactions.participants.driver_errors import sqlstate
-from coord._features.transactions.participants.postgresql import (
+from coord._extensions.transactions.participants.base import FORMAT_ID, RECOVERABLE, Xid
+from coord._extensions.transactions.participants.driver import literal
+from coord._extensions.transactions.participants.driver_errors import sqlstate
+from coord._extensions.transactions.participants.postgresql import (
     DURABLE,
     NO_PERMISSION,
     PostgresTransaction,

@@ -14,8 +14,8 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Any
 
-from coord._features.transactions.interruption import RESOLVE_SECONDS
-from coord._features.transactions.participants.driver import (
+from coord._extensions.transactions.interruption import RESOLVE_SECONDS
+from coord._extensions.transactions.participants.driver import (
     ACTIVE,
     FAILED,
     IN_TRANSACTION,
@@ -24,7 +24,7 @@ from coord._features.transactions.participants.driver import (
     PostgresDriver,
     Rows,
 )
-from coord._features.transactions.participants.driver_errors import sqlstate
+from coord._extensions.transactions.participants.driver_errors import sqlstate
 from coord._platform.clock import clock
 
 _POLL_SECONDS = 0.005

@@ -9,9 +9,9 @@ import sys
 from functools import cache
 from typing import Any, cast
 
-from coord._features.transactions.participants.base import RECOVERABLE, MarkableParticipant, Xid, unsupported_version
-from coord._features.transactions.participants.driver_errors import is_transient_for_participant
-from coord._features.transactions.participants.wrapper import Adapt, Wrapper
+from coord._extensions.transactions.participants.base import RECOVERABLE, MarkableParticipant, Xid, unsupported_version
+from coord._extensions.transactions.participants.driver_errors import is_transient_for_participant
+from coord._extensions.transactions.participants.wrapper import Adapt, Wrapper
 from coord._platform.interrupts import ignoring, reraise_interrupt
 from coord.errors import ConfigurationError, HeuristicMixed, TransactionAborted
 

@@ -12,9 +12,9 @@ from __future__ import annotations
 import sys
 from typing import Any
 
-from coord._features.transactions.participants.base import Xid, ended_early, in_transaction
-from coord._features.transactions.participants.decision_table import CREATE, DecisionTable
-from coord._features.transactions.participants.driver_errors import is_transient_for_participant
+from coord._extensions.transactions.participants.base import Xid, ended_early, in_transaction
+from coord._extensions.transactions.participants.decision_table import CREATE, DecisionTable
+from coord._extensions.transactions.participants.driver_errors import is_transient_for_participant
 from coord.errors import ConfigurationError, HeuristicMixed, TransactionAborted
 
 _FULL = 2

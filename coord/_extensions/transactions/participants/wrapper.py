@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import Any
 
-from coord._features.transactions.participants.base import Participant, Xid
+from coord._extensions.transactions.participants.base import Participant, Xid
 
 Adapt = Callable[[Any], Participant]
 

@@ -6,10 +6,10 @@ import re
 from typing import TypedDict
 
 from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._consensus.names import ELECTION, election_lock, election_of_lock, is_planner_lock
 from coord._consensus.wire.owner_names import shown
 from coord._features.calls.caller import Caller
-from coord._features.jobs.records import timestamp
-from coord._records.names import ELECTION, election_lock, election_of_lock, is_planner_lock
+from coord._platform.clock import timestamp
 from coord._reporting.failure_rows import read_failures
 from coord.errors import AuthenticationError
 

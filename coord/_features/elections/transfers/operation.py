@@ -5,12 +5,10 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from contextlib import suppress
-from typing import NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 from coord._consensus.wire.owner_names import shown
 from coord._features.elections.transfers.listing import CandidateRow, ElectionRow, LeaderRow, host_of
-from coord._features.jobs.rules import Put, Update
-from coord._features.jobs.store import JobStore
 from coord._records.election_transfer import (
     REFUSED,
     REPLACED,
@@ -21,6 +19,7 @@ from coord._records.election_transfer import (
     transfer_in,
     transfer_key,
 )
+from coord._records.update import Put, Update
 from coord.errors import Conflict, CoordError, OutcomeUnknown
 
 #: Seconds for a leader to accept or refuse. It responds from its background thread, without waiting for its work.
@@ -29,6 +28,24 @@ _POLL_SECONDS = 0.1
 
 #: Returns a list that has the given election, if it exists.
 Lookup = Callable[[str], list[ElectionRow]]
+
+
+class Store(Protocol):
+    """Access to the config map, through a coordinator or a command's control connection. Methods block."""
+
+    #: The exceptions that the methods raise if the group rejects a request or does not respond.
+    errors: tuple[type[Exception], ...]
+
+    def read(self, path: str, linearizable: bool) -> tuple[Any, int]:
+        """Return the value and the revision of a config key, or `(None, 0)` if it is absent."""
+
+    def commit(self, update: Update) -> None:
+        """Commit `update`, or raise Conflict."""
+
+    def clock(self) -> float:
+        """Return the time on a monotonic clock."""
+
+    def sleep(self, seconds: float) -> None: ...
 
 
 class NoAnswer(CoordError):
@@ -49,7 +66,7 @@ class Handover(NamedTuple):
 
 
 def transfer(
-    store: JobStore, lookup: Lookup, name: str, to: str | None, seconds: float, token: str | None = None
+    store: Store, lookup: Lookup, name: str, to: str | None, seconds: float, token: str | None = None
 ) -> Handover:
     """Move the leadership to the process or host `to`, or to any other candidate. Blocks until the successor leads.
 
@@ -113,7 +130,7 @@ def _choose(election: ElectionRow, leader: LeaderRow, to: str | None) -> Candida
     raise CoordError(f"Election {election['name']!r} has {missing}. Nothing was changed.")
 
 
-def _request(store: JobStore, key: str, name: str, request: Transfer) -> None:
+def _request(store: Store, key: str, name: str, request: Transfer) -> None:
     value, revision = store.read(key, True)
     earlier = transfer_in(value)
     is_free = earlier is None or earlier.state in (REFUSED, WITHDRAWN)
@@ -121,7 +138,7 @@ def _request(store: JobStore, key: str, name: str, request: Transfer) -> None:
         raise CoordError(f"Another transfer of election {name!r} is in progress. Nothing was changed. Try again later.")
 
 
-def _await_result(store: JobStore, key: str, seconds: float) -> Transfer | None:
+def _await_result(store: Store, key: str, seconds: float) -> Transfer | None:
     """Return the transfer once it is REFUSED, WITHDRAWN or REPLACED. Return None on timeout."""
     started = store.clock()
     while True:
@@ -138,7 +155,7 @@ def _await_result(store: JobStore, key: str, seconds: float) -> Transfer | None:
             store.sleep(_POLL_SECONDS)
 
 
-def _write(store: JobStore, key: str, revision: int, transfer: Transfer) -> bool:
+def _write(store: Store, key: str, revision: int, transfer: Transfer) -> bool:
     with suppress(Conflict):
         store.commit(Update({key: revision}, [Put(key, transfer._asdict(), float(transfer.ttl))]))
         return True

@@ -10,7 +10,7 @@ import os
 from pathlib import Path
 
 import coord
-from coord._platform import processes
+from coord._host import processes
 from coord._platform.clock import clock
 from real.elastic import pod_main, pod_system
 

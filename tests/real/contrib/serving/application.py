@@ -6,8 +6,8 @@ import sys
 import time
 
 import coord
+from coord._lifecycle import serving
 from coord._process import stop_limits
-from coord._process.coordinators import serving
 from real.contrib.serving.notes import DATA, note
 
 # On a busy machine, the workers may take longer to start than a master normally waits for them.

@@ -9,10 +9,10 @@ import pytest
 
 import coord
 import coord.aio
-from coord._features import unserved
+from coord._coordinator import unserved
+from coord._lifecycle import serving
 from coord._logs import logs
 from coord._process import frameworks
-from coord._process.coordinators import serving
 from real.contrib.serving.declarations import declare, script
 from support.server import run
 from support.waiting import MAX_WAIT, until

@@ -16,11 +16,11 @@ import pytest
 import coord
 import coord.aio
 import coord.testing
+from coord._coordinator.coordinator import backend_of
 from coord._features import work
 from coord._features.calls.caller import caller_of
-from coord._features.coordinator import backend_of
+from coord._lifecycle import serving
 from coord._process import frameworks
-from coord._process.coordinators import serving
 from coord.contrib import asgi, wsgi
 from real.contrib.serving.declarations import declare
 from real.contrib.serving.lifespans import SERVER, run_lifespan
@@ -60,7 +60,7 @@ def test_a_test_that_imports_the_wsgi_module_does_not_serve(here, caplog):
 
 def test_the_work_starts_after_the_rest_of_the_module(here, outside_pytest, directory, monkeypatch, caplog):
     # An import that outlasts this limit may never end, so its work is reported.
-    monkeypatch.setattr("coord._process.coordinators.serving._STARTUP_SECONDS", 0.1)
+    monkeypatch.setattr("coord._lifecycle.serving._STARTUP_SECONDS", 0.1)
     (directory / "late_migration.py").write_text("import sys\nsys.load_application()\n")
     monkeypatch.syspath_prepend(directory)
     ran = declare(here)
@@ -260,8 +260,8 @@ def test_celery_beat_leads_without_serving(here, caplog):
 CELERY = """
 import os
 import celery, coord, coord.contrib.celery
-from coord._features import unserved
-from coord._process.coordinators import serving
+from coord._coordinator import unserved
+from coord._lifecycle import serving
 
 here = coord.from_env(data_dir=os.environ["DATA"])
 app = celery.Celery("shop", broker=f"amqp://127.0.0.1:{os.environ['BROKER_PORT']}")
@@ -302,8 +302,8 @@ def test_celery_without_a_broker_reports_that_reason(directory, monkeypatch, wat
 PRELOADED = """
 import _thread, os
 import coord, coord.contrib.wsgi
-from coord._features import unserved
-from coord._process.coordinators import serving
+from coord._coordinator import unserved
+from coord._lifecycle import serving
 
 serving.UNSERVED_SECONDS = 0.3
 unserved._TIMEOUT_SECONDS = 0.1

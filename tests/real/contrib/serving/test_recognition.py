@@ -163,7 +163,7 @@ for reloads in False, True:
 
 APPLICATION = """
 import coord, coord.contrib.wsgi
-from coord._process.coordinators import serving
+from coord._lifecycle import serving
 
 serving.UNSERVED_SECONDS = 0.1
 here = coord.from_env(data_dir="real")

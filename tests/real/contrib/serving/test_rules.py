@@ -13,8 +13,8 @@ from prometheus_client import CollectorRegistry
 import coord
 import coord.aio
 from coord._features.calls.caller import caller_of
+from coord._lifecycle import serving
 from coord._process import frameworks, gunicorn
-from coord._process.coordinators import serving
 from real.contrib.serving.declarations import declare, script
 from support.server import run
 from support.waiting import until

@@ -12,7 +12,7 @@ from support.slow import slow
 SETUP = """
 import time
 import coord, coord.contrib.asgi, coord.contrib.wsgi
-from coord._process.coordinators import serving
+from coord._lifecycle import serving
 
 serving.UNSERVED_SECONDS = serving._CHECK_SECONDS = 0.1
 here = coord.from_env(data_dir="data", registry=None)

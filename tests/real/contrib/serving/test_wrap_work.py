@@ -14,8 +14,8 @@ import pytest
 
 import coord
 import coord.aio
+from coord._lifecycle.serving import KitMode
 from coord._logs import logs
-from coord._process.coordinators.serving import KitMode
 from support.fork_server import run_forked
 from support.waiting import MAX_WAIT, until
 

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 import coord
 from coord._consensus.security.keys import generate
-from coord._features.jobs.once import records
+from coord._extensions.jobs.once import records
 from support.harness import Harness
 from support.ports import free_port
 from support.server_options import UVICORN_OPTIONS

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 import coord
+from coord._extensions.jobs.definition import DECLARED, forget_timetables
+from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.calls.caller import caller_of
-from coord._features.jobs.definition import DECLARED, forget_timetables
-from coord._features.jobs.store import CoordinatorStore
 from support.overdue_schedules import LONG_PERIOD, key_after_outage
 
 

@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import coord
-from coord._platform import processes
+from coord._host import processes
 from support.overdue_schedules import LONG_PERIOD, key_after_outage
 
 SETTINGS = json.loads(os.environ["SCHEDULING"])

@@ -11,7 +11,7 @@ import sys
 import threading
 
 import coord
-from coord._process.coordinators import serving
+from coord._lifecycle import serving
 
 serving.UNSERVED_SECONDS = 0.3
 here = coord.from_env(data_dir="data")

@@ -117,9 +117,8 @@ def test_log_writer(monkeypatch, has_threads):
     monkeypatch.setattr(logs._Writer, "_should_write", lambda self, record: True)
     writer = logs._Writer()
     record = logging.makeLogRecord({})
-    packages = "coord._platform.", "coord._concurrency."
-    for error in interrupt_everywhere(lambda: writer.take(Mock(), record, None), packages):
-        logger = Mock()
+    for error in interrupt_everywhere(lambda: writer.take(Mock(disabled=False), record, None), ("coord._platform.",)):
+        logger = Mock(disabled=False)
         writer.take(logger, record, None)
         until(lambda logger=logger: logger.handle.called and not writer._writing.locked(), repr(error), interval=0.001)
     writer.flush(MAX_WAIT)

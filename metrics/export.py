@@ -17,6 +17,7 @@ from coord._logs.logs import Log
 from coord._logs.warn_once import WarnOnce
 from coord._platform import forks
 from coord._platform.interrupts import reraise_interrupt
+from coord._platform.own_threads import new_thread
 from coord.errors import ConfigurationError
 from coord.metrics import multiprocess_files, siblings
 from coord.metrics.default_registry import Unset
@@ -258,7 +259,7 @@ class _RetriedPort:
         """Raise ConfigurationError after a failed lookup, and repeat it on a thread, because DNS can block."""
         if error := self._lookup_error:
             if self._lookup is None or not self._lookup.is_alive():
-                self._lookup = threading.Thread(target=self._resolve, name="coord-metrics-lookup", daemon=True)
+                self._lookup = new_thread(self._resolve, name="coord-metrics-lookup")
                 self._lookup.start()
             raise ConfigurationError(error)
 

@@ -21,7 +21,6 @@ import errno
 import ipaddress
 import os
 import socket
-import threading
 import time
 from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager
@@ -34,6 +33,7 @@ from prometheus_client import CollectorRegistry, make_wsgi_app
 from coord._concurrency.event_loops import to_thread
 from coord._logs.logs import blocking_logger
 from coord._platform import sigpipe
+from coord._platform.own_threads import new_thread
 from coord._platform.sockets import bind_exclusively
 from coord._reporting.redaction import redacted_reason
 from coord.metrics.collector import GLOBAL
@@ -248,7 +248,7 @@ class Server(ThreadingMixIn, WSGIServer):
                 return app(environ, start_response)
 
         self.set_app(guarded_app)
-        self._thread = threading.Thread(target=self.serve_forever, name=f"coord-http-{port}", daemon=True)
+        self._thread = new_thread(self.serve_forever, name=f"coord-http-{port}")
         try:
             self._thread.start()
         except RuntimeError:

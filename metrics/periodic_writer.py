@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import os
-import threading
 from abc import ABC, abstractmethod
 
 from coord._concurrency.threads import ReentrantEvent
+from coord._platform.own_threads import new_thread
 
 
 class PeriodicWriter(ABC):
@@ -16,7 +16,7 @@ class PeriodicWriter(ABC):
         self._interval = interval
         self._pid = os.getpid()
         self._stopping = ReentrantEvent()
-        self._thread = threading.Thread(target=self._run, name=thread_name, daemon=True)
+        self._thread = new_thread(self._run, name=thread_name)
 
     def start(self) -> None:
         self._thread.start()

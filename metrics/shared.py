@@ -27,6 +27,7 @@ from coord._logs.logs import Log
 from coord._logs.warn_once import WarnOnce
 from coord._platform import forks
 from coord._platform.clock import clock
+from coord._platform.own_threads import new_thread
 from coord._text.remedies import with_remedy
 from coord.metrics.by_name import MetricsReader, MetricsReading, PerNameTotals, with_labels
 from coord.metrics.families import Key, Sample
@@ -83,7 +84,7 @@ class Publisher:
         self._pid = os.getpid()
         self._changed, self._urgent, self._tried = ReentrantEvent(), ReentrantEvent(), ReentrantEvent()
         reader.counters.listener = self._wake
-        self._thread = threading.Thread(target=self._run, name="coord-metrics", daemon=True)
+        self._thread = new_thread(self._run, name="coord-metrics")
         start_thread(self._thread, clock() + _THREAD_SECONDS)
         _publishers.add(self)
         self._tried.wait(_THREAD_SECONDS)  # so that a scrape right after the start has every series

@@ -9,6 +9,7 @@ import threading
 
 import zmq
 
+from coord._platform.own_threads import new_thread
 from coord.transports.descriptor_limit import CONTEXT, check_free_descriptors
 from coord.transports.zmq_descriptors import TrackedContext
 
@@ -74,7 +75,7 @@ def abandon() -> None:
 
 def terminate(context: zmq.Context[zmq.Socket[bytes]]) -> None:
     """Terminate the context's threads. This normally takes a millisecond, but has a timeout in case libzmq hangs."""
-    thread = threading.Thread(target=context.term, name="coord-zmq-term", daemon=True)
+    thread = new_thread(context.term, name="coord-zmq-term")
     try:
         thread.start()
     except RuntimeError:

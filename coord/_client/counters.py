@@ -51,7 +51,7 @@ class NotableEvent(NamedTuple):
 
 
 class Durations:
-    """A histogram of durations. Any thread may use it, because CPython does not switch threads within an increment."""
+    """A histogram of durations. Any thread may use it. Without the GIL, simultaneous calls may count as one."""
 
     __slots__ = ("bounds", "buckets", "total")
 
@@ -205,8 +205,8 @@ class Counters:
         # A pool may end its process right after the task, without stopping the coordinator.
         self.changed(urgent=urgent)
 
-    # The next three run on the caller's thread, because the process may exit before the loop runs again. CPython does
-    # not switch threads within these increments.
+    # The next three run on the caller's thread, because the process may exit before the loop runs again. Without the
+    # GIL, simultaneous increments may count as one. A lock would prevent that, but could deadlock in a signal handler.
 
     def job_called(self, outcome: str) -> None:
         self.jobs[outcome] = self.jobs.get(outcome, 0) + 1

@@ -49,7 +49,7 @@ class PrefixIndex[T]:
 
         Unlike `matching`, this scans the whole index.
         """
-        return bool(self.matching(prefix)) or any(other.startswith(prefix) for other in tuple(self._items))
+        return bool(self.matching(prefix)) or any(other.startswith(prefix) for other in list(self._items))
 
     def is_written_by(self, proposal: Proposal) -> bool:
         """Return whether `proposal` is a config write that may change a key under one of the indexed prefixes."""

@@ -307,8 +307,8 @@ class Watches:
     """
 
     def __init__(self) -> None:
-        #: Watches by ID. No lock is needed, because each access from another thread is atomic
-        #: (`coord._concurrency.threads`).
+        #: Watches by ID. No lock is needed, because each access from another thread is atomic. Copy it with
+        #: `list`, because `tuple` is atomic only with the GIL.
         self._watches: dict[int, Callable[[], Watch | None]] = {}
         self._index: PrefixIndex[int] = PrefixIndex()
         #: (prefix, id) of watches that were discarded, for the loop's thread to remove from `_index`.
@@ -360,7 +360,7 @@ class Watches:
         change. It is also not enough for a watch that starts after `before`, whose reader may know keys that this
         member never had and would miss their deletion.
         """
-        for look_up in tuple(self._watches.values()):
+        for look_up in list(self._watches.values()):
             watch = look_up()
             if watch is not None and watch.first_revision <= after and watch.would_miss(before):
                 self.discard(watch)
@@ -375,7 +375,7 @@ class Watches:
 
     def end(self, error: CoordError) -> None:
         self._error = error
-        watches = [look_up() for look_up in tuple(self._watches.values())]
+        watches = [look_up() for look_up in list(self._watches.values())]
         self._watches.clear()
         for watch in watches:
             if watch is not None:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import math
-import threading
 from collections.abc import Callable
 from typing import NamedTuple
 
 from coord._concurrency.threads import join
+from coord._platform.own_threads import new_thread
 
 
 class DnsAnswer(NamedTuple):
@@ -32,7 +32,7 @@ class Lookup[T]:
         #: The reason, while `result` is None.
         self.error = "no name server has answered"
         self._finished = False
-        self._thread = threading.Thread(target=self._run, args=(query, notify), name="coord-dns", daemon=True)
+        self._thread = new_thread(self._run, args=(query, notify), name="coord-dns")
         try:
             self._thread.start()
         except RuntimeError as error:  # there are too many threads, or the interpreter is exiting

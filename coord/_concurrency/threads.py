@@ -21,6 +21,7 @@ from coord._logs.logs import Log
 from coord._platform.clock import clock
 from coord._platform.gil import lower_switch_interval, restore_switch_interval
 from coord._platform.interrupts import call_locked, ignoring, reraise_interrupt
+from coord._platform.own_threads import new_thread
 from coord._platform.signals import SIGNALS_END_WAITS
 from coord._platform.statements import InterruptSafeCondition
 from coord.errors import CoordError, ForkedError, Unavailable, kind_of, with_kind
@@ -293,11 +294,16 @@ class AtomicMax:
 
 
 def start_thread(thread: threading.Thread, deadline: float) -> None:
-    """Start `thread`, retrying while the system is out of threads. Raises Unavailable when `clock` hits `deadline`."""
+    """Start `thread`, retrying while the system is out of threads. Raises Unavailable when `clock` hits `deadline`.
+
+    Raises PythonFinalizationError immediately if the interpreter is shutting down.
+    """
     while True:
         try:
             thread.start()
             return
+        except PythonFinalizationError:
+            raise  # no retry and no higher limit can help
         except RuntimeError as error:
             reraise_interrupt(error)
             if clock() >= deadline:
@@ -415,7 +421,7 @@ class Dispatcher:
         """Start the thread unless it has been started. Return False if the process cannot start another thread."""
         if self._chosen:
             return True
-        thread: threading.Thread = threading.Thread(target=lambda: self._work(thread), name=self._name, daemon=True)
+        thread: threading.Thread = new_thread(lambda: self._work(thread), name=self._name)
         try:
             thread.start()
         except RuntimeError as error:
@@ -478,7 +484,7 @@ class Dispatcher:
 def attempt(task: Task) -> None:
     """Run a callback in an empty context and inside `callback_scope`, and log its exception.
 
-    The thread's own context may come from the request that started the thread, or from an earlier callback.
+    The thread's context may come from an earlier callback, or from a request if the dispatcher is closed.
     """
     Context().run(_attempt, task)
 

@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextvars import Context
@@ -15,6 +14,7 @@ from coord._concurrency.callback_scope import call_in_scope
 from coord._concurrency.threads import ReentrantEvent
 from coord._features.usage.callbacks import check_result
 from coord._logs.logs import Log
+from coord._platform.own_threads import new_thread
 from coord._text.passwords import without_passwords
 from coord.errors import CoordError
 
@@ -54,7 +54,7 @@ def watch_health(session: Session, loop: Loop, healthcheck: Callable[[], object]
                 except CoordError:
                     return
 
-    threading.Thread(target=work, name=f"coord-health-{loop.name}", daemon=True).start()
+    new_thread(work, name=f"coord-health-{loop.name}").start()
 
 
 def _problem(healthcheck: Callable[[], object]) -> str:

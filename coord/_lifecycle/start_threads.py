@@ -12,6 +12,7 @@ from coord._client.outage import Outage
 from coord._concurrency.threads import Bell, start_thread, wait_for
 from coord._logs.logs import Log
 from coord._platform.clock import clock
+from coord._platform.own_threads import new_thread
 from coord._process import server, uwsgi
 from coord.errors import (
     ConfigurationError,
@@ -149,7 +150,7 @@ class StartThreads:
         server.guard_boot()  # the call may time out before the attempt's thread has run
         name = f"coord-start-{self._lifecycle.name}"
         new = _Attempt()
-        new.thread = threading.Thread(target=self._run, args=(new,), name=name, daemon=True)
+        new.thread = new_thread(self._run, args=(new,), name=name)
         try:
             if (attempt := self._attempts.setdefault(None, new)) is new:
                 start_thread(new.thread, min(deadline, clock() + start_timeout))
@@ -176,7 +177,7 @@ class StartThreads:
     def keep_trying(self) -> None:
         if self._lifecycle.start_pending and not self.is_retrying:
             self.is_retrying = True
-            threading.Thread(target=self._retry, name=f"coord-attach-{self._lifecycle.name}", daemon=True).start()
+            new_thread(self._retry, name=f"coord-attach-{self._lifecycle.name}").start()
 
     def _retry(self) -> None:
         lifecycle = self._lifecycle

@@ -74,8 +74,8 @@ class WeakOrderedSet[T]:
         self._references.clear()
 
     def all(self) -> list[T]:
-        # No other thread runs while the keys are copied.
-        return [obj for reference in list(self._references) if (obj := reference()) is not None]
+        # Without the GIL, copying the keys of a dict is atomic, but iterating over an OrderedDict is not.
+        return [obj for reference in list(dict.keys(self._references)) if (obj := reference()) is not None]
 
 
 #: Objects that were started in this process and not stopped.

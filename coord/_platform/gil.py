@@ -13,6 +13,8 @@ from __future__ import annotations
 import sys
 import time
 
+#: This build of Python can run without the GIL.
+IS_OPTIONAL = "free-threading" in sys.version
 #: Python's default switch interval, in seconds.
 _DEFAULT_INTERVAL = 0.005
 #: The lowered interval. The odd value identifies it as coord's, even if the application saves it and sets it again

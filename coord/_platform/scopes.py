@@ -21,6 +21,8 @@ from types import FrameType
 from typing import Any, NamedTuple
 from weakref import ref
 
+from coord._platform import gil
+
 #: The scopes that were entered in this context, or in the context that it was copied from. The value is a linked list
 #: of (weak reference, rest) pairs, and the number of additions until its dead references are removed.
 _entered: ContextVar[tuple[Any, int]] = ContextVar("coord.scopes", default=(None, 0))
@@ -84,7 +86,13 @@ class Scope:
         if self.exit_stack is not None:
             return self.exit_stack is exit_stack_of(statement_frame(caller))
         manager = caller.f_locals.get("self")
-        return manager is not None and self._caller.f_locals.get("self") is manager
+        return manager is not None and not self._runs_in_parallel() and self._caller.f_locals.get("self") is manager
+
+    def _runs_in_parallel(self) -> bool:
+        """Return whether the entering frame is running without the GIL, so that reading its locals could crash."""
+        if not gil.IS_OPTIONAL or self.thread is threading.current_thread():
+            return False
+        return self._caller in _stack(sys._current_frames().get(self.thread.ident or 0))
 
     def is_on_stack(self) -> bool:
         """Return whether the block is on the current call stack. A generator that keeps the block open also counts."""

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import math
-import threading
 from collections.abc import Callable, Hashable
 from concurrent.futures import Future
 from datetime import timedelta
@@ -30,6 +29,7 @@ from coord._features.usage.arguments import timeout_seconds
 from coord._features.usage.callbacks import check_callable
 from coord._platform.clock import clock
 from coord._platform.forks import WeakOrderedSet
+from coord._platform.own_threads import new_thread
 from coord.aio.callbacks import Callbacks, block_on, hook_thread
 from coord.errors import Unavailable, not_ready
 
@@ -50,6 +50,13 @@ def bind_handles(caller: Caller) -> None:
     """Give the current event loop to each async handle of `caller` that has none, whichever handle a host was given."""
     for callbacks in _CALLBACKS.get(caller).all():
         callbacks.bind()
+
+
+def move_handles(caller: Caller, old: asyncio.AbstractEventLoop, new: asyncio.AbstractEventLoop) -> None:
+    """Give the event loop `new` to each async handle of `caller` that uses `old`."""
+    for callbacks in _CALLBACKS.get(caller).all():
+        if callbacks.event_loop is old:
+            callbacks.move_to(new)
 
 
 class Bridge:
@@ -252,7 +259,7 @@ def spawn[T](function: Callable[[], T], execute: Callable[[Callable[[], None]], 
             work.set_exception(error)
 
     if execute is None:
-        threading.Thread(target=run, name="coord-aio-wait", daemon=True).start()
+        new_thread(run, name="coord-aio-wait").start()
     else:
         execute(run)
     return work

@@ -22,6 +22,7 @@ from typing import Any
 from weakref import ref
 
 from coord._features.locks.left_calls import ExecutorCall, LeftCalls
+from coord._features.running.enclosing import enclosing_works
 
 #: A marker for each block and function around the running code. Child tasks inherit it, as those of `gather` must. A
 #: marker is emptied at the end of its block, which may happen in another context.
@@ -78,9 +79,12 @@ class _RunInExecutor:
             return original(executor, func, *arguments)
         call = ExecutorCall(owners)
         if executor is None or type(executor) is ThreadPoolExecutor:
-            return _Outcome(original(executor, _Tracked(call.run, func), *arguments), call)
-        # Other executors may pickle the function.
-        return _Outcome(original(_Recorder(executor, call), func, *arguments), call)
+            source = original(executor, _Tracked(call.run, func), *arguments)
+        else:  # other executors may pickle the function
+            source = original(_Recorder(executor, call), func, *arguments)
+        for work in enclosing_works():
+            work.add_call(call.future)
+        return _Outcome(source, call)
 
 
 def _is_exempt(function: Any, loop: asyncio.AbstractEventLoop) -> bool:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, field
@@ -22,6 +21,7 @@ from coord._extensions.transactions.participants.base import MARKABLE, Participa
 from coord._extensions.transactions.participants.driver import Await
 from coord._extensions.transactions.recovery import Branch
 from coord._features.usage.callbacks import check_callable, check_result
+from coord._platform.own_threads import new_thread
 from coord.aio.resources import wait_on
 from coord.errors import TransactionAborted, TransactionInDoubt
 from coord.options import Options
@@ -105,7 +105,7 @@ def _event_loop() -> Iterator[Await]:
     The function returns the awaitable's result. If its argument is not awaitable, it returns the argument unchanged.
     """
     with closing(asyncio.new_event_loop()) as loop:
-        thread = threading.Thread(target=loop.run_forever, name="coord-check-participant", daemon=True)
+        thread = new_thread(loop.run_forever, name="coord-check-participant")
         thread.start()
         try:
             yield partial(wait_on, loop, "check_participant")

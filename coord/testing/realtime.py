@@ -18,6 +18,7 @@ from coord._features.calls.caller import caller_of
 from coord._lifecycle.serving import KitMode
 from coord._member.replica import Replica
 from coord._platform.clock import clock
+from coord._platform.own_threads import new_thread
 from coord._platform.statements import InterruptSafeCondition
 from coord.errors import ClosedError, CoordError
 from coord.options import Options
@@ -335,7 +336,7 @@ class RealTimeRuntime:
             loop = caller_of(node).loop
             if loop is not None and loop.running:
                 closed = ClosedError(f"the group of member {name!r} was closed")
-                threads.append(threading.Thread(target=self._end, args=(name, closed), daemon=True))
+                threads.append(new_thread(self._end, name="end-process", args=(name, closed)))
         for thread in threads:
             thread.start()
         deadline = clock() + 4 * _THREAD_TIMEOUT

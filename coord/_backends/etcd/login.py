@@ -16,6 +16,7 @@ from coord._backends.etcd.retry import backoff
 from coord._concurrency.threads import ReentrantEvent, awaited, copy_error, is_awaited, start_thread
 from coord._logs.logs import Log
 from coord._platform.clock import clock
+from coord._platform.own_threads import new_thread
 from coord.errors import AuthenticationError, CoordError, Unavailable
 
 _log = Log("coord.net")
@@ -111,7 +112,7 @@ class Login:
                 self._run(attempt)
 
         try:
-            start_thread(threading.Thread(target=run, name="coord-etcd-login", daemon=True), clock())
+            start_thread(new_thread(run, name="coord-etcd-login"), clock())
         except Unavailable:
             if not is_awaited():
                 raise

@@ -15,6 +15,7 @@ from coord._client.loop import Loop
 from coord._client.wakeups import Wakeups
 from coord._concurrency.threads import awaited
 from coord._logs.logs import Log
+from coord._platform.own_threads import new_thread
 
 _log = Log("coord.net")
 
@@ -62,7 +63,7 @@ class Workers:
 
     def _grow(self) -> None:
         while self._size < self._tasks and not self._closed:
-            thread = threading.Thread(target=self._work, name=f"coord-etcd-{self._loop.name}", daemon=True)
+            thread = new_thread(self._work, name=f"coord-etcd-{self._loop.name}")
             try:
                 thread.start()
             except RuntimeError as error:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from heapq import merge
-from itertools import chain, islice
+from itertools import batched, chain, count, islice
 
 from coord._consensus.machine import fields
 from coord._consensus.machine.config_store import STRIDE, ConfigStore, Frozen, differs, pack, revision_in, unpack
@@ -226,7 +226,8 @@ class InitialEvents:
                 del later[key]  # it was only renewed, and keeps its place in the order
         changed = [(key, packed) for key, packed in later.items() if packed is not None]
         changed.sort(key=lambda pair: (revision_in(pair[1]), pair[0]))
-        return _Puts(chain(chain.from_iterable(self._pieces), changed), later)
+        last = batched(chain(*self._pieces[-1:], changed), STRIDE, strict=False)
+        return _Puts([*self._pieces[:-1], *last], later)
 
     def _held(self, key: str) -> bytes:
         packed = self._frozen.get(key)
@@ -240,17 +241,25 @@ class InitialEvents:
 class _Puts:
     """An iterator that turns (key, packed row) pairs into put events. A row is skipped if `later` supersedes it.
 
-    Several threads may consume it, so `pairs` must not run Python code. A thread could be preempted there, and an
-    `itertools` iterator loses its remaining items if another thread enters it at that point."""
+    Several threads may consume it. They share only a counter, because without the GIL, an iterator over a sequence may
+    give one item to two threads."""
 
-    def __init__(self, pairs: Iterator[tuple[str, bytes]], later: Mapping[str, bytes | None]) -> None:
-        self._pairs, self._later = pairs, later
+    def __init__(self, pieces: list[tuple[tuple[str, bytes], ...]], later: Mapping[str, bytes | None]) -> None:
+        """All `pieces` except the last must have the same length."""
+        self._pieces, self._later, self._numbers = pieces, later, count()
 
     def __iter__(self) -> Iterator[KeyChange]:
         return self
 
     def __next__(self) -> KeyChange:
-        for key, packed in self._pairs:
+        pieces = self._pieces  # before a number is drawn, because a thread with a later number may drop them
+        for number in self._numbers:
+            try:
+                piece, place = divmod(number, len(pieces[0]))
+                key, packed = pieces[piece][place]
+            except IndexError:
+                self._pieces = []
+                break
             if self._later.get(key, packed) is packed:
                 record = KeyRecord(*unpack(packed))
                 return KeyChange(PUT, key, record, record.revision, False)

@@ -18,6 +18,7 @@ from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.calls.caller import Caller, CallerVar
 from coord._logs.logs import Log
 from coord._platform.clock import clock, timestamp
+from coord._platform.own_threads import new_thread
 from coord._records.cancelled_run import CancelledRun
 from coord._records.work import Work
 from coord._records.work_failure import WorkFailure
@@ -95,7 +96,7 @@ class JobCache:
         with self._lock:
             if clock() >= self._expires_at and (self._ended is None or self._ended.is_set()):
                 ended = ReentrantEvent()
-                thread = threading.Thread(target=self._refresh, args=(caller, ended), name="coord-jobs", daemon=True)
+                thread = new_thread(self._refresh, args=(caller, ended), name="coord-jobs")
                 start_thread(thread, clock())
                 self._ended = ended
         if self._ended is None or wait_in_slices(self._ended.wait, seconds) or self._failure:

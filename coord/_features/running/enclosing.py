@@ -10,10 +10,11 @@ import os
 import sys
 import threading
 from collections.abc import Callable, Generator
+from concurrent.futures import Future
 from contextvars import ContextVar, copy_context
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
-from typing import Protocol
+from typing import Any, Protocol
 
 from coord._client.lease import Lease
 from coord._client.loop import Loop
@@ -73,7 +74,8 @@ class RunningWork:
     """One call of a job, leader or shard function. Tasks and threads that it starts may keep a copy of its context."""
 
     kind: Kind
-    #: The hold under which the function started, and the holds of a job. Both are None after the function has ended.
+    #: The hold under which the function started, and the holds of a job. Both are None after the function has ended,
+    #: because a pool's thread may have inherited the context, and keeps it for unrelated work.
     hold: WorkHold | None
     job: JobHolds | None
     #: The losses of a job's run.
@@ -85,6 +87,8 @@ class RunningWork:
     outer_error: int
     #: When to interrupt the function's iteration over a watch. Set by its first wait after it was asked to stop.
     interrupt_at: float | None = None
+    #: The unfinished executor calls of the function's tasks.
+    _calls: set[Future[Any]] = field(default_factory=set)
 
     @property
     def current_hold(self) -> WorkHold | None:
@@ -93,6 +97,21 @@ class RunningWork:
     def own_hold(self) -> WorkHold | None:
         """Return `hold` if the caller is the function itself, and not a thread or a process that it has started."""
         return self.hold if self.thread == threading.get_ident() and self.pid == os.getpid() else None
+
+    def add_call(self, call: Future[Any]) -> None:
+        """Keep the hold for an executor call, such as that of `asyncio.to_thread`, if the function is cancelled."""
+        self._calls.add(call)
+        call.add_done_callback(self._end_call)
+
+    def end(self, *, is_cancelled: bool) -> None:
+        self.thread = 0
+        if not (is_cancelled and self._calls):
+            self.hold = self.job = None
+
+    def _end_call(self, call: Future[Any]) -> None:
+        self._calls.discard(call)
+        if not (self.thread or self._calls):
+            self.hold = self.job = None
 
 
 class _FullTimeouts:
@@ -136,10 +155,7 @@ def working_under(hold: WorkHold, *, job: JobHolds | None = None, kind: Kind = L
         raise
     finally:
         _remove(work)
-        work.thread = 0
-        if not is_cancelled:  # a cancelled task leaves its call of `asyncio.to_thread` running
-            work.hold = None
-            work.job = None
+        work.end(is_cancelled=is_cancelled)
 
 
 @contextmanager_with_backstop

@@ -30,6 +30,7 @@ from coord._platform import green_threads
 from coord._platform.clock import clock
 from coord._platform.forks import WeakOrderedSet
 from coord._platform.modules import imported
+from coord._platform.own_threads import new_thread
 from coord._platform.signals import TERMINATION, die_of
 from coord._process import exit_threads, frameworks, server, stop_limits
 from coord.errors import ConfigurationError
@@ -142,7 +143,7 @@ def _stop_after_threads() -> None:
 
     if running() and not exit_threads.has_application_ended():
         # Not on this thread: an executor's threads end only after the finalizers have returned.
-        threading.Thread(target=wait_and_stop, name="coord-exit", daemon=False).start()
+        new_thread(wait_and_stop, name="coord-exit", daemon=False).start()
     else:
         _stop_all()
 

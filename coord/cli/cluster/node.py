@@ -11,7 +11,6 @@ import os
 import queue
 import signal
 import sys
-import threading
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from functools import partial
@@ -24,6 +23,7 @@ from coord._backends.settings import Settings
 from coord._concurrency.threads import SIGNAL_CHECK_SECONDS
 from coord._consensus.security.keys import Keys
 from coord._entry_points.node import Node
+from coord._platform.own_threads import new_thread
 from coord._platform.signals import TERMINATION
 from coord._process.stop_limits import LEAVE_SECONDS
 from coord._settings.setting_warnings import alone_by_accident
@@ -138,7 +138,7 @@ def _wait(member: Node, endings: _Endings) -> CoordError | None:
         except CoordError as error:
             endings.put(error)
 
-    threading.Thread(target=report_end, name="coord-end", daemon=True).start()
+    new_thread(report_end, name="coord-end").start()
     while True:
         with suppress(queue.Empty):
             return endings.get(timeout=SIGNAL_CHECK_SECONDS)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import random
 import socket
-import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
 from dataclasses import replace
@@ -29,6 +28,7 @@ from coord._coordinator.coordinator import Coordinator, backend_of, set_backend
 from coord._entry_points.client import Client
 from coord._features.calls.caller import caller_of
 from coord._platform.clock import clock
+from coord._platform.own_threads import new_thread
 from coord.errors import CoordError
 from coord.options import Options
 
@@ -168,7 +168,7 @@ class InProcessConnection(ControlClient):
             with theirs, suppress(ConnectionClosed, BadControlFrame, OSError):
                 answer(self._context._replace(connection=theirs), OPERATIONS[operation], arguments)
 
-        thread = threading.Thread(target=serve, name="coord-control-request", daemon=True)
+        thread = new_thread(serve, name="coord-control-request")
         thread.start()
         self._on_close.callback(join, thread, _END_SECONDS)
         self._on_close.callback(self._socket.close)

@@ -19,6 +19,7 @@ from pathlib import Path
 import coord
 from coord._platform.clock import clock
 from coord._platform.forks import ForkGuard
+from coord._platform.own_threads import new_thread
 from coord.cli.demo.journal import Writer
 from coord.metrics.collector import GLOBAL
 from coord.metrics.http import Server
@@ -129,7 +130,7 @@ def _serve(name: str, directory: Path, names: list[str], journal: Writer) -> Non
         server = Server("127.0.0.1", 0, here.health(), GLOBAL, ForkGuard())
         stack.callback(server.close)
         journal.write("started", text=f"127.0.0.1:{server.server_port}")
-        threading.Thread(target=worker.run, daemon=True).start()
+        new_thread(worker.run, name="demo-worker").start()
         for line in sys.stdin:
             worker.commands.put(line)
 

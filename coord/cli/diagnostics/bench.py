@@ -15,6 +15,7 @@ from dataclasses import asdict, dataclass
 from coord._backends.control.errors import FAILED, OK, USAGE, CommandError
 from coord._entry_points.client import Client, connect
 from coord._platform.clock import clock
+from coord._platform.own_threads import new_thread
 from coord.cli.connection.in_process import start_client
 from coord.cli.connection.selection import selected
 from coord.cli.diagnostics import load
@@ -203,7 +204,7 @@ def _progress(call: str, duration: float) -> Iterator[None]:
     if not canvas.live:
         yield
         return
-    thread = threading.Thread(target=draw, name="progress")
+    thread = new_thread(draw, name="progress", daemon=False)
     thread.start()
     try:
         yield

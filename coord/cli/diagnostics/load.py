@@ -20,6 +20,7 @@ from collections.abc import Callable, Iterable, Sized
 from dataclasses import dataclass, field
 
 from coord._coordinator.coordinator import Coordinator
+from coord._platform.own_threads import new_thread
 
 VALUE_BYTES = 256
 #: Number of keys, 8 bytes each, that are written and read in round-robin order.
@@ -184,7 +185,7 @@ def _in_threads(
             # so this error is the one that is raised.
             ready.abort()
 
-    threads = [threading.Thread(target=run, args=(caller,), name=f"caller-{caller}") for caller in range(callers)]
+    threads = [new_thread(run, args=(caller,), name=f"caller-{caller}", daemon=False) for caller in range(callers)]
     for thread in threads:
         thread.start()
     try:

@@ -10,7 +10,6 @@ import errno
 import os
 import re
 import tempfile
-import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
@@ -28,6 +27,7 @@ from coord._features.config.config_map import ConfigMap
 from coord._host.access import member_may_use
 from coord._host.processes import open_files
 from coord._platform.clock import clock
+from coord._platform.own_threads import new_thread
 from coord.errors import CoordError
 from coord.transports.address import Address, is_wildcard, look_up, parse_bind
 
@@ -53,7 +53,7 @@ def sync_times(directory: str, seconds: float) -> list[float]:
             outcome.set_exception(error)
 
     # A sync cannot be interrupted, and an executor's thread would delay the exit.
-    threading.Thread(target=measure, name="coord-doctor-disk", daemon=True).start()
+    new_thread(measure, name="coord-doctor-disk").start()
     if not wait([outcome], seconds + _HUNG_SECONDS).done:
         raise OSError(errno.ETIMEDOUT, f"the disk has not completed a test write within {_HUNG_SECONDS:g} s")
     return outcome.result()

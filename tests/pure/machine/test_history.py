@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from unittest.mock import patch
 
@@ -278,6 +279,16 @@ def test_several_threads_may_consume_the_initial_events() -> None:
     readers.append(changes)
     found += changes
     assert sorted((change.key, change.revision) for change in found) == [("a", 1), ("b", 3), ("c", 4)]
+
+
+def test_parallel_threads_get_each_initial_event_once() -> None:
+    """Without the GIL, they would lose or duplicate the items of a shared iterator."""
+    store = ConfigStore()
+    keys = [f"{number:05}" for number in range(20_000)]
+    commit(store, 1, dict.fromkeys(keys, True))
+    changes = InitialEvents(store, "", lambda: None).settle()
+    with ThreadPoolExecutor(4) as pool:
+        assert sorted(change.key for some in pool.map(list, [changes] * 4) for change in some) == keys
 
 
 def test_a_watch_does_not_begin_with_a_state_that_was_replaced() -> None:

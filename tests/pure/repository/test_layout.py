@@ -132,6 +132,14 @@ def test_the_mapped_directories_are_imported_through_coord() -> None:
     assert not offenders({relative(path): {name.split(".")[0] for name in imports(path)} & mapped for path in suspects})
 
 
+def test_only_one_function_creates_threads() -> None:
+    """It chooses their context, which they would otherwise inherit on free-threaded Python."""
+    names = {"threading.Thread", "threading.Timer", "Thread"}
+    creators = {module for module, path in SOURCES.items() if any(name in names for _, name in calls(path))}
+    # The simulated disk's thread is a placeholder that never starts.
+    assert creators == {"coord._platform.own_threads", "coord.testing.disk"}
+
+
 def test_there_are_no_import_cycles() -> None:
     """Imports for annotations count too."""
     ours = {name: imports(path) & SOURCES.keys() for name, path in SOURCES.items()}

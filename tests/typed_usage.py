@@ -291,3 +291,16 @@ async def reminders(item: str) -> None:
     assert_type(await reminders.remove(item), bool)
     assert_type(reminders.sync, coord.ScheduleSet)
     assert_type(await poll.next_due(), datetime)
+
+
+def lock_options() -> None:
+    here.locked("x", timeout=MINUTE, shared=True, metric_label="x")
+    here.locked("x", on_busy="skip", permits=2, ttl=MINUTE)
+    here.locked("x", permit=2)  # type: ignore[call-overload]
+    here.locked("x", permits="2")  # type: ignore[call-overload]
+    here.locked("x", on_busy="skip", ttl="1m")  # type: ignore[call-overload]
+    there.locked("x", timeout=MINUTE, shared=True, metric_label="x")
+    there.locked("x", on_busy="skip", permits=2, ttl=MINUTE)
+    there.locked("x", permit=2)  # type: ignore[call-overload]
+    there.locked("x", permits="2")  # type: ignore[call-overload]
+    there.locked("x", on_busy="skip", ttl="1m")  # type: ignore[call-overload]

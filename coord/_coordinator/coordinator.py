@@ -8,7 +8,7 @@ from contextlib import AbstractContextManager, suppress
 from datetime import timedelta, tzinfo
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, NoReturn, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Literal, NoReturn, TypeVar, Unpack, overload
 
 from coord._coordinator.backend import Backend
 from coord._coordinator.health import Health
@@ -17,6 +17,7 @@ from coord._extensions import register as registers
 from coord._extensions.jobs import once as jobs
 from coord._extensions.jobs import schedule as schedules
 from coord._extensions.jobs.once import NO_KEY, JobDecorator
+from coord._extensions.jobs.options import ScheduleOptions
 from coord._extensions.jobs.project_zone import DEFAULT_ZONE
 from coord._extensions.jobs.records import DEFAULT_KEEP
 from coord._extensions.jobs.sets.definition import ItemSchedule, SetDefinition
@@ -43,6 +44,7 @@ from coord._features.locks import closing
 from coord._features.locks import lock as locks
 from coord._features.locks.hold import Hold
 from coord._features.locks.lock import Lock
+from coord._features.locks.options import LockOptions
 from coord._features.locks.several import Locks, Request
 from coord._features.running.background import BackgroundWork
 from coord._features.session import Session
@@ -50,6 +52,7 @@ from coord._features.signatures import Decorator, LeaderDecorator
 from coord._features.stopping import sigterm
 from coord._features.usage import guesses, misuse
 from coord._features.usage.arguments import timeout_seconds
+from coord._features.usage.forwarding import options_in
 from coord._features.work import Wrapper, add_wrapper
 from coord._platform import forks
 from coord._process import server
@@ -461,22 +464,7 @@ class Coordinator:
 
         Raises TypeError if a name is not a str, such as a list, and ConfigurationError for an invalid name or option.
         """
-        request = Request(
-            self._caller,
-            names,
-            shared=shared,
-            permits=permits,
-            priority=priority,
-            lock_delay=lock_delay,
-            fenced=fenced,
-            reclaim=reclaim,
-            timeout=timeout,
-            ttl=ttl,
-            cached=cached,
-            metric_label=metric_label,
-            until_commit=until_commit,
-            reentrant=reentrant,
-        )
+        request = Request(self._caller, names, **options_in(LockOptions, locals()))
         return Locks(request)
 
     @overload
@@ -484,19 +472,8 @@ class Coordinator:
         self,
         name: str | Callable[..., str],
         *,
-        timeout: float | timedelta | None = -1,
         on_busy: Literal["wait", "raise"] = "wait",
-        shared: bool = False,
-        permits: int = 1,
-        priority: int = 0,
-        lock_delay: float | timedelta | None = None,
-        fenced: bool = False,
-        reclaim: bool = False,
-        ttl: float | timedelta | None = None,
-        cached: bool = False,
-        metric_label: str | None = None,
-        until_commit: bool = True,
-        reentrant: bool = False,
+        **options: Unpack[LockOptions],
     ) -> Decorator[NoReturn]: ...
 
     @overload
@@ -504,19 +481,8 @@ class Coordinator:
         self,
         name: str | Callable[..., str],
         *,
-        timeout: float | timedelta | None = -1,
         on_busy: Literal["wait", "skip", "raise"],
-        shared: bool = False,
-        permits: int = 1,
-        priority: int = 0,
-        lock_delay: float | timedelta | None = None,
-        fenced: bool = False,
-        reclaim: bool = False,
-        ttl: float | timedelta | None = None,
-        cached: bool = False,
-        metric_label: str | None = None,
-        until_commit: bool = True,
-        reentrant: bool = False,
+        **options: Unpack[LockOptions],
     ) -> Decorator[None]: ...
 
     @guesses.usage('@here.locked("name")')
@@ -568,23 +534,7 @@ class Coordinator:
         TypeError for a coroutine or generator function, or if the function returns an awaitable or a generator. It also
         raises TypeError above a route, task, schedule, hook or `contextmanager`, and for a name such as "c/{customer}".
         """
-        return locks.locked(
-            self._caller,
-            name,
-            timeout=timeout,
-            on_busy=on_busy,
-            shared=shared,
-            permits=permits,
-            priority=priority,
-            lock_delay=lock_delay,
-            fenced=fenced,
-            reclaim=reclaim,
-            ttl=ttl,
-            cached=cached,
-            metric_label=metric_label,
-            until_commit=until_commit,
-            reentrant=reentrant,
-        )
+        return locks.locked(self._caller, name, on_busy=on_busy, **options_in(LockOptions, locals()))
 
     @guesses.usage('@here.once("name", key=lambda: str(date.today()))')
     def once(
@@ -738,21 +688,7 @@ class Coordinator:
         Raises ConfigurationError for an invalid argument, or if the name is already declared and `replace` is false.
         Raises TypeError if the function has other required parameters, or is a coroutine or generator function.
         """
-        return schedules.schedule(
-            self._caller,
-            name,
-            when,
-            tz=tz,
-            grace=grace,
-            attempts=attempts,
-            retry=retry,
-            time_limit=time_limit,
-            lock_delay=lock_delay,
-            fenced=fenced,
-            jitter=jitter,
-            immediately=immediately,
-            replace=replace,
-        )
+        return schedules.schedule(self._caller, name, when, **options_in(ScheduleOptions, locals()))
 
     @guesses.usage('@here.schedule_set("name")')
     def schedule_set(
@@ -783,22 +719,8 @@ class Coordinator:
 
         Raises the errors of `schedule`.
         """
-        definition = SetDefinition(
-            self._caller,
-            name,
-            ItemSchedule,
-            max_running=max_running,
-            tz=tz,
-            grace=grace,
-            attempts=attempts,
-            retry=retry,
-            time_limit=time_limit,
-            lock_delay=lock_delay,
-            fenced=fenced,
-            jitter=jitter,
-            immediately=immediately,
-            replace=replace,
-        )
+        options = options_in(ScheduleOptions, locals())
+        definition = SetDefinition(self._caller, name, ItemSchedule, max_running=max_running, **options)
         return partial(ScheduleSet, definition)
 
     def unschedule(self, name: str) -> bool:

@@ -19,6 +19,7 @@ from coord._entry_points.client import Client
 from coord._features.calls.caller import Caller
 from coord._features.stopping import exits
 from coord._features.usage.callbacks import check_sync
+from coord._features.usage.forwarding import keywords_of
 from coord._settings import setting_warnings
 from coord._text.strings import plain
 from coord.errors import ConfigurationError
@@ -102,34 +103,7 @@ def open(
     of a machine that is alone raises ConfigurationError, except in a test or with COORD_SINGLE_MACHINE=1. The checks
     of `Node` against a second group apply too.
     """
-    opened = Opened(
-        name,
-        data_dir=data_dir,
-        bind=bind,
-        advertise=advertise,
-        peers=peers,
-        group=group,
-        options=options,
-        keys=keys,
-        registry=registry,
-        metrics=metrics,
-        insecure=insecure,
-        healthcheck=healthcheck,
-        expect=expect,
-        join=join,
-        seeds=seeds,
-        leave_on_stop=leave_on_stop,
-        voters=voters,
-        on_majority_lost=on_majority_lost,
-        cache=cache,
-        on_fork=on_fork,
-        mode=mode,
-        lazy=lazy,
-        timeout=timeout,
-        stop_on_sigterm=stop_on_sigterm,
-        process=process,
-        serve=serve,
-    )
+    opened = Opened(name, data_dir=data_dir, **keywords_of(open, locals()))
     return opened if lazy else opened.start(timeout)
 
 

@@ -8,12 +8,13 @@ from contextlib import AbstractAsyncContextManager
 from datetime import timedelta, tzinfo
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, NoReturn, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Literal, NoReturn, TypeVar, Unpack, overload
 
 from coord._concurrency.event_loops import Cancellations, outcome_of, this_task
 from coord._consensus.machine.values import Value
 from coord._coordinator import coordinator as coordinators
 from coord._durations import in_seconds
+from coord._extensions.jobs.options import ScheduleOptions
 from coord._extensions.jobs.project_zone import DEFAULT_ZONE
 from coord._extensions.jobs.records import DEFAULT_KEEP
 from coord._extensions.jobs.sets.definition import SetDefinition
@@ -23,10 +24,12 @@ from coord._features.calls.local_view import LocalView
 from coord._features.calls.status import Member, Status
 from coord._features.locks import closing
 from coord._features.locks.hold import Hold
+from coord._features.locks.options import LockOptions
 from coord._features.locks.several import Request
 from coord._features.signatures import AsyncDecorator, AsyncLeaderDecorator
 from coord._features.usage import guesses
 from coord._features.usage.callbacks import is_async, name_of
+from coord._features.usage.forwarding import options_in
 from coord._features.work import Wrapper
 from coord._platform.clock import clock
 from coord.aio import election as elections
@@ -364,62 +367,17 @@ class Coordinator:
 
         When the `stopping` event of any hold is set, the block is cancelled once, and raises LockLost.
         """
-        request = Request(
-            self._bridge.caller,
-            names,
-            shared=shared,
-            permits=permits,
-            priority=priority,
-            lock_delay=lock_delay,
-            fenced=fenced,
-            reclaim=reclaim,
-            timeout=timeout,
-            ttl=ttl,
-            cached=cached,
-            metric_label=metric_label,
-            until_commit=until_commit,
-            reentrant=reentrant,
-        )
+        request = Request(self._bridge.caller, names, **options_in(LockOptions, locals()))
         return Locks(self._bridge, request)
 
     @overload
     def locked(
-        self,
-        name: Name,
-        *,
-        timeout: float | timedelta | None = -1,
-        on_busy: Literal["wait", "raise"] = "wait",
-        shared: bool = False,
-        permits: int = 1,
-        priority: int = 0,
-        lock_delay: float | timedelta | None = None,
-        fenced: bool = False,
-        reclaim: bool = False,
-        ttl: float | timedelta | None = None,
-        cached: bool = False,
-        metric_label: str | None = None,
-        until_commit: bool = True,
-        reentrant: bool = False,
+        self, name: Name, *, on_busy: Literal["wait", "raise"] = "wait", **options: Unpack[LockOptions]
     ) -> AsyncDecorator[NoReturn]: ...
 
     @overload
     def locked(
-        self,
-        name: Name,
-        *,
-        timeout: float | timedelta | None = -1,
-        on_busy: Literal["wait", "skip", "raise"],
-        shared: bool = False,
-        permits: int = 1,
-        priority: int = 0,
-        lock_delay: float | timedelta | None = None,
-        fenced: bool = False,
-        reclaim: bool = False,
-        ttl: float | timedelta | None = None,
-        cached: bool = False,
-        metric_label: str | None = None,
-        until_commit: bool = True,
-        reentrant: bool = False,
+        self, name: Name, *, on_busy: Literal["wait", "skip", "raise"], **options: Unpack[LockOptions]
     ) -> AsyncDecorator[None]: ...
 
     @guesses.usage('@here.locked("name")')
@@ -445,23 +403,7 @@ class Coordinator:
 
         When `hold.stopping` is set, the function is cancelled and the call raises LockLost.
         """
-        return locks.locked(
-            self._bridge,
-            name,
-            timeout=timeout,
-            on_busy=on_busy,
-            shared=shared,
-            permits=permits,
-            priority=priority,
-            lock_delay=lock_delay,
-            fenced=fenced,
-            reclaim=reclaim,
-            ttl=ttl,
-            cached=cached,
-            metric_label=metric_label,
-            until_commit=until_commit,
-            reentrant=reentrant,
-        )
+        return locks.locked(self._bridge, name, on_busy=on_busy, **options_in(LockOptions, locals()))
 
     @guesses.usage('@here.once("name", key=lambda: str(date.today()))')
     def once(
@@ -527,21 +469,7 @@ class Coordinator:
         starts no runs while that loop is not running. `await job(due=...)` runs a due time manually, in the caller's
         task.
         """
-        return schedule(
-            self._bridge,
-            name,
-            when,
-            tz=tz,
-            grace=grace,
-            attempts=attempts,
-            retry=retry,
-            time_limit=time_limit,
-            lock_delay=lock_delay,
-            fenced=fenced,
-            jitter=jitter,
-            immediately=immediately,
-            replace=replace,
-        )
+        return schedule(self._bridge, name, when, **options_in(ScheduleOptions, locals()))
 
     @guesses.usage('@here.schedule_set("name")')
     def schedule_set(
@@ -561,21 +489,9 @@ class Coordinator:
         replace: bool = False,
     ) -> Callable[[Callable[..., object]], ScheduleSet]:
         """Decorate a coroutine function to run for each item of a set. The runs work like those of `schedule`."""
+        options = options_in(ScheduleOptions, locals())
         definition = SetDefinition(
-            self._caller,
-            name,
-            partial(AsyncItem, self._bridge),
-            max_running=max_running,
-            tz=tz,
-            grace=grace,
-            attempts=attempts,
-            retry=retry,
-            time_limit=time_limit,
-            lock_delay=lock_delay,
-            fenced=fenced,
-            jitter=jitter,
-            immediately=immediately,
-            replace=replace,
+            self._caller, name, partial(AsyncItem, self._bridge), max_running=max_running, **options
         )
         return partial(ScheduleSet, self._bridge, definition)
 

@@ -15,6 +15,7 @@ from coord._entry_points.node import OMITTED, Omitted
 from coord._entry_points.node import Node as SyncNode
 from coord._entry_points.opening import Opened
 from coord._features.usage.callbacks import check_callable
+from coord._features.usage.forwarding import keywords_of
 from coord.aio.bridge import bridge_of
 from coord.aio.callbacks import block_on
 from coord.aio.coordinator import Coordinator
@@ -51,29 +52,8 @@ def Node(
 
     `healthcheck` may be a coroutine function.
     """
-    node = SyncNode(
-        name,
-        bind=bind,
-        advertise=advertise,
-        peers=peers,
-        data_dir=data_dir,
-        group=group,
-        options=options,
-        keys=keys,
-        registry=registry,
-        metrics=metrics,
-        insecure=insecure,
-        healthcheck=_on_event_loop(healthcheck, lambda: coordinator),
-        expect=expect,
-        join=join,
-        seeds=seeds,
-        leave_on_stop=leave_on_stop,
-        voters=voters,
-        on_majority_lost=on_majority_lost,
-        mode=mode,
-        stop_on_sigterm=stop_on_sigterm,
-        serve=serve,
-    )
+    healthcheck = _on_event_loop(healthcheck, lambda: coordinator)
+    node = SyncNode(name, **keywords_of(Node, locals()))
     coordinator: Coordinator = Coordinator(node)
     return coordinator
 
@@ -146,34 +126,8 @@ def open(
     `lazy=True`, the first awaited call also starts the handle. `data_dir` is required. `healthcheck` may be a coroutine
     function.
     """
-    opened = Opened(
-        name,
-        data_dir=data_dir,
-        bind=bind,
-        advertise=advertise,
-        peers=peers,
-        group=group,
-        options=options,
-        keys=keys,
-        registry=registry,
-        metrics=metrics,
-        insecure=insecure,
-        healthcheck=_on_event_loop(healthcheck, lambda: coordinator),
-        expect=expect,
-        join=join,
-        seeds=seeds,
-        leave_on_stop=leave_on_stop,
-        voters=voters,
-        on_majority_lost=on_majority_lost,
-        cache=cache,
-        on_fork=on_fork,
-        mode=mode,
-        lazy=lazy,
-        timeout=timeout,
-        stop_on_sigterm=stop_on_sigterm,
-        process=process,
-        serve=serve,
-    )
+    healthcheck = _on_event_loop(healthcheck, lambda: coordinator)
+    opened = Opened(name, **keywords_of(open, locals()))
     coordinator: Coordinator = Coordinator(opened, timeout=timeout)
     return coordinator
 
@@ -206,28 +160,8 @@ def from_env(
     The first awaited call connects. `async with`, `start()` or a plugin also makes the process run background work.
     `healthcheck` may be a coroutine function.
     """
-    client = environment.from_env(
-        data_dir=data_dir,
-        endpoints=endpoints,
-        group=group,
-        name=name,
-        bind=bind,
-        advertise=advertise,
-        peers=peers,
-        seeds=seeds,
-        voters=voters,
-        expect=expect,
-        on_majority_lost=on_majority_lost,
-        keys=keys,
-        insecure=insecure,
-        options=options,
-        metrics=metrics,
-        registry=registry,
-        stop_on_sigterm=stop_on_sigterm,
-        mode=mode,
-        healthcheck=_on_event_loop(healthcheck, lambda: coordinator),
-        serve=serve,
-    )
+    healthcheck = _on_event_loop(healthcheck, lambda: coordinator)
+    client = environment.from_env(**keywords_of(from_env, locals()))
     coordinator: Coordinator = Coordinator(client)
     return coordinator
 

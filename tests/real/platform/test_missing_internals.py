@@ -128,7 +128,7 @@ def test_the_exit_of_a_signal_handler_without_code_is_not_a_failed_job():
     previous = signal.signal(signal.SIGUSR1, partial(lambda number, frame: sys.exit()))
     try:
         with pytest.raises(SystemExit):
-            asyncio.run(_catch_exit(Mock(), job(), []))
+            asyncio.run(_catch_exit(Mock(), job(), [], Mock()))
     finally:
         signal.signal(signal.SIGUSR1, previous)
 

@@ -58,21 +58,11 @@ class MemberClient(Client):
         for name in ("fsync", "fdatasync"):
             if hasattr(os, name):
                 setattr(os, name, self._counted(getattr(os, name)))
-        if hasattr(os, "RWF_DSYNC"):
-            os.pwritev = self._counted_if_synced(os.pwritev)
 
     def _counted(self, sync: Callable[[int], None]) -> Callable[[int], None]:
         def counted(descriptor: int) -> None:
             next(self._calls)
             sync(descriptor)
-
-        return counted
-
-    def _counted_if_synced(self, write: Callable[..., int]) -> Callable[..., int]:
-        def counted(descriptor: int, buffers: Any, offset: int, flags: int = 0) -> int:
-            if flags & os.RWF_DSYNC:
-                next(self._calls)
-            return write(descriptor, buffers, offset, flags)
 
         return counted
 

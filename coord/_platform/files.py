@@ -26,7 +26,6 @@ close = _system.close
 read_at = _system.read_at
 write_at = _system.write_at
 write_all = _system.write_all
-write_through = _system.write_through
 allocate = _system.allocate
 sync = _system.sync
 sync_directory = _system.sync_directory

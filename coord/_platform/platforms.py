@@ -45,4 +45,6 @@ def is_command() -> bool:
 
 def session_id() -> int | None:
     """Return the process ID of this process's session leader, or None on Windows, which has no such sessions."""
-    return None if sys.platform == "win32" else os.getsid(0)
+    if sys.platform == "win32":
+        return None
+    return os.getsid(0)

@@ -14,7 +14,6 @@ from coord._platform.interrupts import reraise_interrupt
 
 assert sys.platform != "win32" or not TYPE_CHECKING
 
-_DSYNC: int = getattr(os, "RWF_DSYNC", 0)
 #: The errors of a file system that does not implement a call. The first two differ on macOS.
 _UNSUPPORTED = (errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS, errno.ENOTTY)
 
@@ -52,20 +51,6 @@ def write_all(descriptor: int, buffers: Sequence[bytes | memoryview], offset: in
             raise OSError(errno.EIO, "the disk accepted 0 bytes without reporting an error")
         offset += written
         buffers = [memoryview(b"".join(buffers))[written:]]
-
-
-def write_through(descriptor: int, data: bytes, offset: int) -> bool:
-    """Write `data` durably with one system call, which acts like a sync of only these bytes.
-
-    Returns False if the operating system or file system does not support that, or if only part of the data was written.
-    """
-    if not _DSYNC:
-        return False
-    try:
-        return os.pwritev(descriptor, [data], offset, _DSYNC) == len(data)
-    except OSError as error:
-        _raise_unless_unsupported(error)
-        return False
 
 
 def allocate(descriptor: int, size: int) -> bool:

@@ -137,10 +137,6 @@ def write_all(descriptor: int, buffers: Sequence[bytes | memoryview], offset: in
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
 
-def write_through(descriptor: int, data: bytes, offset: int) -> bool:
-    return False
-
-
 def allocate(descriptor: int, size: int) -> bool:
     return False
 

@@ -13,6 +13,7 @@ import errno
 import os
 import threading
 from collections.abc import Sequence
+from itertools import batched
 from typing import Protocol
 
 from coord._host.ownership import keep_owner
@@ -207,17 +208,13 @@ class OsFiles:
         if total <= _JOIN_BYTES_MAX:
             files.write_all(handle, [b"".join(buffers)], offset)
             return
-        for start in range(0, len(buffers), _BUFFERS_MAX):
-            some = buffers[start : start + _BUFFERS_MAX]
+        for some in batched(buffers, _BUFFERS_MAX):
             files.write_all(handle, some, offset)
             offset += sum(map(len, some))
 
     def write_synced(self, handle: int, offset: int, buffers: Sequence[bytes | memoryview]) -> None:
-        # Use one system call instead of two, because the thread must reacquire the GIL after each.
-        data = b"".join(buffers) if sum(map(len, buffers)) <= _JOIN_BYTES_MAX else b""
-        if data and files.write_through(handle, data + _padding(handle, offset, offset + len(data)), offset):
-            return
-        self.write(handle, offset, buffers)
+        padding = _padding(handle, offset, offset + sum(map(len, buffers)))
+        self.write(handle, offset, [*buffers, padding] if padding else buffers)
         self.sync(handle)
 
     def grow(self, handle: int, size: int) -> None:

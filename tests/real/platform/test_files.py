@@ -111,7 +111,6 @@ def test_io_is_binary_and_at_the_given_offset(opened):
 def test_a_member_stores_its_data_without_pwritev(tmp_path, monkeypatch):
     if hasattr(os, "pwritev"):
         monkeypatch.delattr(os, "pwritev")
-        monkeypatch.setattr("coord._platform.posix_files._DSYNC", 0)
     with coord.Node(data_dir=tmp_path, registry=None) as node:
         node.config.put("key", 1, timeout=MAX_WAIT)
     with coord.Node(data_dir=tmp_path, registry=None) as node:

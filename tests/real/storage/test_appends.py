@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import random
 
 import pytest
@@ -24,16 +23,14 @@ def test_padding_changes_neither_content_nor_size(tmp_path, size):
     disk.close(handle)
 
 
-@pytest.mark.skipif(not hasattr(os, "RWF_DSYNC"), reason="platform: needs RWF_DSYNC")
 def test_only_a_small_append_that_enters_a_chunk_is_padded(tmp_path, monkeypatch):
     disk, written = OsFiles(), []
     handle = disk.create(str(tmp_path / "segment"), 4 * CHUNK)
 
-    def record(descriptor, buffers, offset, flags):
-        written.append((offset, offset + len(buffers[0])))
-        return len(buffers[0])
+    def record(descriptor, buffers, offset):
+        written.append((offset, offset + sum(map(len, buffers))))
 
-    monkeypatch.setattr(os, "pwritev", record)
+    monkeypatch.setattr("coord._platform.files.write_all", record)
     for offset, size in [(CHUNK - 10, 100), (CHUNK + 90, 100), (2 * CHUNK - 10, 50_000)]:
         disk.write_synced(handle, offset, [b"x" * size])
     disk.close(handle)

@@ -24,7 +24,6 @@ def test_workers_resume_after_an_interrupted_append_and_keep_every_acknowledged_
         with here.lock("lock", timeout=MAX_WAIT) as hold:
             token = hold.token
         with monkeypatch.context() as full:
-            full.setattr(files, "write_through", lambda *_: False)
             full.setattr(files, "write_all", write_half)
 
             def has_failed():

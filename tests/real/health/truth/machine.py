@@ -34,12 +34,6 @@ def _sync(descriptor):
         raise OSError(errno.EROFS, os.strerror(errno.EROFS))
 
 
-def _write(descriptor, buffers, offset, sync_flags=0):
-    if sync_flags:
-        _sync(descriptor)
-    return os.pwrite(descriptor, b"".join(buffers), offset)
-
-
 def _resolve(host, *arguments, resolve=socket.getaddrinfo, **options):
     if host != DNS_NAME:
         return resolve(host, *arguments, **options)
@@ -67,7 +61,6 @@ def main():
         time.time_ns = lambda now=time.time_ns: now() + CLOCK_SKEW * 10**9
     os.fsync = _sync
     os.fdatasync = _sync
-    os.pwritev = _write
     socket.getaddrinfo = _resolve
     if not os.path.exists("default-thresholds"):
         shorten_thresholds()

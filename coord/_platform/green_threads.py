@@ -8,7 +8,6 @@ This module must not import gevent or eventlet, so that applications that do not
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
 
 from coord._platform.modules import imported
@@ -24,12 +23,6 @@ def is_gevent_patched() -> bool:
 def may_patch_later() -> bool:
     """Return whether gevent is imported but has not patched `threading`, as in a new gevent worker of gunicorn."""
     return imported("gevent") is not None and not is_gevent_patched()
-
-
-def aborts_on_closed_socket() -> bool:
-    """Return whether gevent may abort the process if a greenlet polls a closed socket, as it did before 25.8.1."""
-    release = re.match(r"(\d+)\.(\d+)", getattr(imported("gevent"), "__version__", ""))
-    return is_gevent_patched() and release is not None and (int(release[1]), int(release[2])) < (25, 8)
 
 
 def on_this_hub(function: Callable[[], object]) -> Callable[[], bool]:

@@ -239,11 +239,6 @@ def _flask_role() -> Role | None:
     return Role("command", f"it runs Flask's {command} command") if command in _FLASK_COMMANDS else None
 
 
-def is_reloaded_werkzeug_server() -> bool:
-    """Return whether Werkzeug's reloader runs Werkzeug's own server here. Flask-SocketIO may use only the reloader."""
-    return _is_reloaded_child() and "WERKZEUG_SERVER_FD" in os.environ
-
-
 def _is_reloaded_child() -> bool:
     return os.environ.get("WERKZEUG_RUN_MAIN") == "true"
 

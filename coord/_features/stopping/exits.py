@@ -26,13 +26,12 @@ import weakref
 from coord._client.stop_state import StopPhase
 from coord._features.stopping.procedure import Stoppable, advance_for_exit, exit_started_at, stop_for_exit
 from coord._logs.logs import Log
-from coord._platform import green_threads
 from coord._platform.clock import clock
 from coord._platform.forks import WeakOrderedSet
 from coord._platform.modules import imported
 from coord._platform.own_threads import new_thread
 from coord._platform.signals import TERMINATION, die_of
-from coord._process import exit_threads, frameworks, server, stop_limits
+from coord._process import exit_threads, server, stop_limits
 from coord.errors import ConfigurationError
 
 _log = Log("coord.host")
@@ -53,7 +52,6 @@ def register(backend: Stoppable) -> None:
     if _pid != os.getpid():
         if not _pid:
             _hook_into_exit()
-            _warn_if_exit_aborts()
         _pid = os.getpid()
         _has_main_ended = False
         _started.clear()
@@ -105,16 +103,6 @@ def _hook_into_exit() -> None:
     # last job has ended, even if the job started after the drain.
     weakref.finalize(_started, bool).detach()
     atexit.register(_finish_before_finalizers)
-
-
-def _warn_if_exit_aborts() -> None:
-    # Werkzeug closes its socket without stopping the greenlet that polls it, and any wait during the exit resumes that
-    # greenlet. Werkzeug offers no way to stop it.
-    if frameworks.is_reloaded_werkzeug_server() and green_threads.aborts_on_closed_socket():
-        _log.warning(
-            "A reload may abort this development server with 'libev: I/O watcher with invalid fd'. This version of "
-            "gevent fails on Werkzeug's closed socket while coord stops. Upgrade to gevent 25.8.1 or later."
-        )
 
 
 def _hook_into_child_exit() -> None:

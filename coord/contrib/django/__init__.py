@@ -21,7 +21,6 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Any
 
-from django import VERSION as DJANGO_VERSION
 from django.apps import apps as installed_apps  # the name `apps` belongs to the submodule
 from django.core import asgi as django_asgi
 from django.core import wsgi as django_wsgi
@@ -35,7 +34,6 @@ from coord._concurrency import callback_scope
 from coord._extensions.jobs.project_zone import PROJECT_ZONE
 from coord._features.calls.caller import caller_of
 from coord._features.locks.app_transactions import APP_TRANSACTIONS
-from coord._logs.logs import blocking_logger
 from coord._platform import forks
 from coord._process import frameworks
 from coord.contrib import asgi
@@ -113,11 +111,6 @@ def get_asgi_application() -> asgi.Application:
 def _prepare() -> coord.aio.Coordinator:
     if not installed_apps.is_installed(__name__):
         raise ConfigurationError(f"The project's jobs have not been imported. Add {__name__!r} to INSTALLED_APPS.")
-    if DJANGO_VERSION < (3, 2):
-        blocking_logger("coord.django").warning(
-            "coord does not support this version of Django, which does not import the apps' `jobs` modules. "
-            "Upgrade to Django 3.2 or later."
-        )
     if frameworks.master() is not None:
         close_pools()  # uWSGI may fork without Python's hooks
         master = os.getpid()

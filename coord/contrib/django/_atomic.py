@@ -141,7 +141,7 @@ def _is_test_case_block(alias: str) -> bool:
 
 def _can_commit(connection: Any) -> bool:
     """Return False for an atomic block of the application inside a TestCase, which never commits."""
-    with suppress(ConfigurationError):  # before Django 4.1, `_is_test_case_block` covers the nested blocks too
+    with suppress(ConfigurationError):  # locks must keep working if Django's undocumented attributes change
         return not is_in_test_case(connection)
     return True
 

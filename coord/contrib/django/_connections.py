@@ -9,7 +9,6 @@ from contextvars import ContextVar
 from functools import partial
 from typing import Any
 
-import django
 from asgiref.sync import SyncToAsync, ThreadSensitiveContext
 from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
@@ -66,8 +65,8 @@ def _own_orm_thread() -> Iterator[None]:
 
 
 def thread_connections() -> list[Any]:
-    """Return this thread's connection objects. Before Django 4.1, this creates the missing ones, without connecting."""
-    return list(connections.all(initialized_only=True) if django.VERSION >= (4, 1) else connections.all())
+    """Return this thread's connection objects."""
+    return list(connections.all(initialized_only=True))
 
 
 def close_pools() -> None:

@@ -269,11 +269,6 @@ with here:
     project.script(WORK + source)
 
 
-def test_an_unsupported_django_is_reported(project):
-    project.configure("import django; django.VERSION = (3, 1, 0, 'final', 0)")
-    assert "Upgrade to Django 3.2" in project.script("from coord.contrib.django import *\nget_asgi_application()")
-
-
 def test_an_async_job_under_wsgi_is_reported(project):
     source = """
 import logging

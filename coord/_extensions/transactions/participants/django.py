@@ -62,7 +62,7 @@ def participant_for(connection: Any, adapt: Adapt, best_effort: bool) -> Any:
 
 
 def is_in_test_case(connection: Any) -> bool:
-    """Return whether TestCase opened any of the atomic blocks. Raises ConfigurationError before Django 4.1."""
+    """Return whether TestCase opened any of the atomic blocks. Raises ConfigurationError if Django hides that."""
     if not hasattr(connection, "atomic_blocks"):
         raise unsupported_version("Django", "connection.atomic_blocks")
     return any(_is_from_test_case(block) for block in connection.atomic_blocks)

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
+from annotationlib import Format
 from collections.abc import Callable
 from functools import partial, update_wrapper, wraps
 from inspect import isfunction, signature
-from typing import Any, NoReturn, TypeVar, cast
-
-F = TypeVar("F", bound=Callable[..., Any])
+from typing import Any, NoReturn, cast
 
 _CREATE = 'Create one with `here = coord.from_env(data_dir="data")`'
 #: Names from other libraries, and from the handles of a coordinator.
@@ -46,7 +45,7 @@ def package_hint(name: str, coordinator: type) -> str:
     return f"{_CREATE}, and use {_SPELLINGS[name].format(name)}." if name in _SPELLINGS else ""
 
 
-def usage(example: str, *, takes_function: bool = False) -> Callable[[F], F]:
+def usage[F: Callable[..., Any]](example: str, *, takes_function: bool = False) -> Callable[[F], F]:
     """Make a method show `example` if its arguments do not fit, and check the use of a decorator that it returns."""
 
     def decorate(method: F) -> F:
@@ -56,7 +55,7 @@ def usage(example: str, *, takes_function: bool = False) -> Callable[[F], F]:
                 result = method(self, *arguments, **keywords)
             except TypeError as error:
                 try:
-                    signature(method).bind(self, *arguments, **keywords)
+                    signature(method, annotation_format=Format.FORWARDREF).bind(self, *arguments, **keywords)
                 except TypeError:
                     pass
                 else:

@@ -9,6 +9,7 @@ import os
 import re
 import sys
 import traceback
+from annotationlib import Format
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, contextmanager
 from typing import Any
@@ -119,7 +120,7 @@ def _suggestion(module: str, typo: str = "") -> str:
 def _is_factory(found: Any) -> bool:
     """Return whether `found` can be called without arguments, unlike a WSGI or ASGI application."""
     try:
-        inspect.signature(found).bind()
+        inspect.signature(found, annotation_format=Format.FORWARDREF).bind()
     except TypeError, ValueError:
         return False
     return True

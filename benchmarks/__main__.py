@@ -9,7 +9,6 @@ import sys
 import tempfile
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
-from typing import TypeVar
 
 from benchmarks import report
 from benchmarks.processes import Failed, Ports, temporary_directory
@@ -37,8 +36,6 @@ SELECTIONS = {
     "in-process": [name for name, workload in WORKLOADS.items() if not workload.table and not workload.long],
     "all": list(WORKLOADS),
 }
-
-T = TypeVar("T")
 
 
 def say(text: str) -> None:
@@ -108,7 +105,7 @@ class Run:
         self.found.add(group, name, measurement)
         say(f"  {group.name}: {measurement.value:,.6g} {WORKLOADS[name].unit}")
 
-    def _try(self, group: Group, name: str, act: Callable[[Group, T], None], argument: T) -> bool:
+    def _try[T](self, group: Group, name: str, act: Callable[[Group, T], None], argument: T) -> bool:
         """Call `act`. Return False if the system failed or does not support the step, so that the run can skip it."""
         try:
             act(group, argument)

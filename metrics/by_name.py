@@ -64,7 +64,7 @@ _ZERO_GAUGES = {
     ELECTION: ("coord_election_is_leader", "coord_election_has_leader"),
 }
 #: The last success of a job, and its failures since then.
-_History = tuple[float, int]
+type _History = tuple[float, int]
 
 
 class MetricsReading(NamedTuple):

@@ -15,7 +15,7 @@ from coord._client.counters import Counters, Durations
 
 #: Identifies a metric value by its family, followed by its label values. A histogram's key ends with the upper bound of
 #: one bucket (not cumulative) or "sum". A summary's key ends with "count" or "sum".
-Key = tuple[Any, ...]
+type Key = tuple[Any, ...]
 
 ROLES = ("leader", "follower", "candidate", "learner", "spare", "client")
 #: The kinds of objects that have per-name metrics.
@@ -151,7 +151,7 @@ _VALUE_GAUGES: tuple[tuple[str, str, str], ...] = (
 
 
 #: A counter's value is a number, a mapping from label values to numbers, or the `Durations` of a histogram.
-_Counted = dict[str, tuple[Family, Callable[[Counters], float | Mapping[str, int] | Durations]]]
+type _Counted = dict[str, tuple[Family, Callable[[Counters], float | Mapping[str, int] | Durations]]]
 
 
 def _counter(help: str, *labels: str) -> Family:

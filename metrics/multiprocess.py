@@ -39,7 +39,7 @@ _LOCK_NAMES_MAX = 100
 #: Seconds between counts of those names while this node's names do not change.
 _COUNT_INTERVAL_SECONDS = 60.0
 
-_Key = tuple[str, frozenset[tuple[str, object]]]
+type _Key = tuple[str, frozenset[tuple[str, object]]]
 
 
 class MultiprocessWriter(PeriodicWriter):

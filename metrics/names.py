@@ -16,9 +16,9 @@ from typing import Protocol
 from coord.metrics.families import ELECTION, JOB, LOCK
 
 #: A kind, and the value of the label `name`.
-Subject = tuple[str, str]
+type Subject = tuple[str, str]
 #: For each subject that has series: its id, and when it was last used, by `coord._platform.clock`.
-Table = Mapping[Subject, tuple[int, float]]
+type Table = Mapping[Subject, tuple[int, float]]
 
 #: The label of all names that do not fit.
 OTHER = "other"

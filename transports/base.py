@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from typing import NamedTuple, Protocol
 
 #: (route, frame): a received frame and the connection it arrived on. A route is valid only for `reply` and `key_of`.
-Arrival = tuple[bytes, bytes]
+type Arrival = tuple[bytes, bytes]
 
 #: The name prefix of a peer that is known only by its address. Any member may answer at that address.
 UNNAMED_PREFIX = "~"

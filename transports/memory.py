@@ -22,7 +22,7 @@ from coord.transports.base import DOWN, GONE, PAUSED, PROCESS_PAUSED, UNREACHABL
 from coord.transports.pause_check import UNANSWERED
 
 #: A frame or event that is delivered to a member.
-Delivery = bytes | PeerEvent
+type Delivery = bytes | PeerEvent
 
 NETWORK_REASONS = ("not_connected", "queue_full", "cut", "lost")
 TRANSPORT_REASONS = ("unknown_peer", "not_connected", "queue_full")

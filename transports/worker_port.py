@@ -20,7 +20,9 @@ from coord.transports.router import Router
 #: Starts each worker's route. It is random, because the peers of a ROUTER without keys choose their own routes.
 PREFIX = b"w" + os.urandom(16)
 
-MakeRouter = Callable[[zmq.Context[zmq.Socket[bytes]], Authenticator, ExitStack], tuple[Router, IncomingConnections]]
+type MakeRouter = Callable[
+    [zmq.Context[zmq.Socket[bytes]], Authenticator, ExitStack], tuple[Router, IncomingConnections]
+]
 
 
 class WorkerPort:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Literal
 
-Store = Literal["etcd", "PostgreSQL"]
+type Store = Literal["etcd", "PostgreSQL"]
 
 #: The schemes of libpq and dj-database-url. SQLAlchemy appends the name of a driver.
 POSTGRES_SCHEME = re.compile(r"(?:postgres|postgresql|postgis|pgsql|timescale|timescalegis)(?:\+\w+)?://", re.I)

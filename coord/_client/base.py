@@ -20,7 +20,7 @@ from coord.options import Options
 LATE_HEARTBEATS = 5
 
 #: (done, reply): `done(reply)` is called at the end of the loop iteration, after its messages were sent.
-Answers = list[tuple[Callable[[Any], None], Any]]
+type Answers = list[tuple[Callable[[Any], None], Any]]
 
 
 class SendQueue(Protocol):

@@ -13,7 +13,7 @@ from coord.errors import CoordError
 RESPONSE_SECONDS = 0.5
 
 #: A function that returns None until the condition is true, and the waiter to wake at that point.
-Condition = tuple[Callable[[], Any], Waiter]
+type Condition = tuple[Callable[[], Any], Waiter]
 
 
 class LoopCall:

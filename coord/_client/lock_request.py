@@ -15,7 +15,7 @@ from coord._consensus.names import shown_lock
 from coord._consensus.security.permissions import not_allowed
 from coord.errors import ConfigurationError, CoordError, QueueFull, QuotaExceeded
 
-State = Literal["new", "asked", "waiting", "held", "borrowed", "leaving", "over"]
+type State = Literal["new", "asked", "waiting", "held", "borrowed", "leaving", "over"]
 NEW: Final = "new"
 #: The acquire command is queued or in flight. After an inline call, the caller may already have its outcome.
 SUBMITTED: Final = "asked"
@@ -40,13 +40,13 @@ TRANSITIONS: dict[State, set[State]] = {
 }
 
 #: The result that the caller gets, or "" until then. DENIED: the lock is taken. REFUSED: see `LockRequest.error`.
-Outcome = Literal["", "granted", "denied", "refused"]
+type Outcome = Literal["", "granted", "denied", "refused"]
 GRANTED: Final = "granted"
 DENIED: Final = "denied"
 REFUSED: Final = "refused"
 
 #: Called with a reply of the machine, or with an exception.
-Done = Callable[[Any], None]
+type Done = Callable[[Any], None]
 
 
 class LockRequest:

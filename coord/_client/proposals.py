@@ -24,11 +24,12 @@ from coord.errors import CoordError, OutcomeUnknown, QuotaExceeded
 
 #: A constructor from `coord._consensus.machine.commands`: (session, sequence, low-water mark, ...) -> the command's
 #: bytes.
-Maker = Callable[..., bytes]
+type Maker = Callable[..., bytes]
 
 
 #: Results of a proposal that timed out. EXPIRED: it may have been applied. WITHDRAWN: it will never be applied.
-EXPIRED, WITHDRAWN = object(), object()
+EXPIRED = sentinel("EXPIRED")
+WITHDRAWN = sentinel("WITHDRAWN")
 
 
 class Proposal:

@@ -33,7 +33,7 @@ class Confirmation(Read):
 
 
 #: The result of a Confirmation when the core could not confirm leadership.
-REFUSED = object()
+REFUSED = sentinel("REFUSED")
 
 
 class Reads:

@@ -25,7 +25,7 @@ from coord.transports.poller import Poller
 
 #: A generator that runs a loop. After each iteration, it yields the seconds that it wants to sleep in its transport's
 #: `poll`, and receives the seconds that it is allowed to sleep.
-Iterations = Generator[float, float]
+type Iterations = Generator[float, float]
 
 
 @dataclass(slots=True, eq=False, repr=False)

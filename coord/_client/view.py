@@ -27,10 +27,10 @@ if TYPE_CHECKING:
 
 #: The answer to a `coord._consensus.paxos.operations.RegisterCall`, and a function that waits for it and returns None
 #: on timeout.
-Answered = tuple[int, int, Any, int]
-Later = Callable[[float], Answered | None]
+type Answered = tuple[int, int, Any, int]
+type Later = Callable[[float], Answered | None]
 #: The leader of an election, as members send it: (owner, token, encoded value, nanoseconds since it was elected).
-LeaderRow = tuple[str, int, bytes, int]
+type LeaderRow = tuple[str, int, bytes, int]
 #: The result of `GroupView.value_from_memory` if the value cannot be read from memory. An encoded value is never empty.
 UNKNOWN = b""
 

@@ -9,13 +9,12 @@ from collections.abc import Callable, Hashable
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from coord.errors import Unavailable
 
-T = TypeVar("T")
 #: Runs a function on an idle or a new thread. Raises Unavailable at the process's thread limit.
-StartThread = Callable[[Callable[[], None]], object]
+type StartThread = Callable[[Callable[[], None]], object]
 
 #: The most calls of one kind that run at once.
 THREADS = 32
@@ -55,7 +54,7 @@ class CallQueues:
         self._queues: dict[Hashable, _Queue] = {}
         self._pid = os.getpid()
 
-    def submit(self, function: Callable[[], T], kind: Hashable, start_thread: StartThread) -> Future[T]:
+    def submit[T](self, function: Callable[[], T], kind: Hashable, start_thread: StartThread) -> Future[T]:
         """Queue `function`. Raises Unavailable if its queue has no thread, and none can be started."""
         if self._pid != os.getpid():  # a forked child inherits the queues, but not their threads
             self._reset()

@@ -26,7 +26,7 @@ class Timer(Protocol):
 
 #: Receives a cancelled task, and starts the timer that deals with an overrun. The caller cancels the timer when the
 #: task's work ends.
-OverrunTimer = Callable[[asyncio.Task[Any]], Timer]
+type OverrunTimer = Callable[[asyncio.Task[Any]], Timer]
 
 
 class ThreadsafeFuture[T]:

@@ -9,14 +9,11 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import Context
 from functools import partial
-from typing import TypeVar
 
 from coord._concurrency.threads import THREAD_LIMIT_REMEDY
 from coord._platform.clock import clock
 from coord._platform.interrupts import reraise_interrupt
 from coord.errors import not_ready
-
-T = TypeVar("T")
 
 #: `ThreadPool.trim` ends the threads that have been idle for this many seconds.
 IDLE_SECONDS = 5.0
@@ -36,7 +33,7 @@ class ThreadPool:
         #: The idle executors, each with the end of its last call. The newest is reused first, so that others expire.
         self._idle: deque[tuple[ThreadPoolExecutor, float]] = deque(maxlen=idle_max)
 
-    def submit(self, function: Callable[[], T]) -> Future[T]:
+    def submit[T](self, function: Callable[[], T]) -> Future[T]:
         """Start `function`. Raises Unavailable if the process cannot start another thread."""
         if self._pid != os.getpid():  # a forked child inherits the executors, but not their threads
             self.clear()

@@ -32,7 +32,7 @@ from coord._consensus.paxos.operations import (
 from coord._durations import time_left
 from coord._features.calls.caller import Caller, is_last_moment
 from coord._features.config.turns import in_turn
-from coord._features.config.updating import Updated, call_update, own_copy
+from coord._features.config.updating import call_update, own_copy
 from coord._features.running import lost_terms
 from coord._features.usage import misuse
 from coord._features.usage.arguments import check_name, check_ttl
@@ -110,7 +110,7 @@ class Register:
         expected = ANY if version is None else _checked("version", version, 0)
         return bool(self._call(SET, b"", expected, timeout, lambda answer: bool(self._number_in(answer))))
 
-    def update(
+    def update[Updated: Value](
         self, fn: Callable[[Any], Updated], *, default: Any = None, timeout: float | timedelta | None = None
     ) -> Updated:
         """Atomically set the register to `fn(value)`, and return the new value.
@@ -126,7 +126,7 @@ class Register:
         deadline = self._caller.shared_deadline(loop, timeout)
         return in_turn(self._caller, "register", self.name, deadline, lambda turn: self._update(fn, default, deadline))
 
-    def _update(self, fn: Callable[[Any], Updated], default: Any, deadline: float) -> Updated:
+    def _update[Updated: Value](self, fn: Callable[[Any], Updated], default: Any, deadline: float) -> Updated:
         loop, pause = self._caller.running_loop(), 0.002
         while True:
             if (entry := self.entry(timeout=time_left(deadline, loop.clock()))) is None:

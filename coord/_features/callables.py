@@ -40,7 +40,7 @@ _SKIPPERS = "_coord_skippers"
 #: The attribute that has the `id` of the outermost `leader_only` wrapper, so that its copies can be told apart.
 _GUARD_ID = "_coord_guard_id"
 #: Stands for the instance of a method if a framework only creates it during the call.
-_UNKNOWN = object()
+_UNKNOWN = sentinel("_UNKNOWN")
 
 
 class Guard(Protocol):

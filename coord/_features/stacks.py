@@ -15,7 +15,7 @@ from coord._records.job_attempts import ERROR_LENGTH_MAX, TRACEBACK_LENGTH_MAX
 from coord._text.passwords import without_passwords
 from coord._text.strings import printable, shortened_lines
 
-_Frames = list[tuple[FrameType, int]]
+type _Frames = list[tuple[FrameType, int]]
 
 #: The event loops from which `coord.aio` was used.
 EVENT_LOOPS: WeakOrderedSet[Any] = WeakOrderedSet()

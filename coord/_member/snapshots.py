@@ -39,7 +39,7 @@ from coord.options import Options
 _log = Log("coord.wal")
 
 #: Runs a function on another thread or immediately, then calls the returned callback on the event loop thread.
-Background = Callable[[Callable[[], Callable[[], None]]], None]
+type Background = Callable[[Callable[[], Callable[[], None]]], None]
 
 
 #: Changes delivered at a time (divided by the number of watches), the minimum per delivery, and the seconds between

@@ -22,13 +22,11 @@ from inspect import iscoroutinefunction
 from opcode import opmap
 from operator import attrgetter
 from types import FrameType, MethodType
-from typing import Any, Protocol, TypeVar, cast
+from typing import Any, Protocol, cast
 from weakref import ref
 
 from coord._platform.interrupts import reraise_interrupt
 from coord._platform.scopes import calling_frame
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 #: The instruction with which a statement looks up its exit method.
 _LOOKUP = opmap.get("LOAD_SPECIAL")
@@ -39,7 +37,9 @@ class Block(Protocol):
         """End the block without waiting. Must be idempotent."""
 
 
-def with_backstop(leave: Callable[[Any, Any, FrameType, BaseException | None], Any]) -> Callable[[F], F]:
+def with_backstop[F: Callable[..., Any]](
+    leave: Callable[[Any, Any, FrameType, BaseException | None], Any],
+) -> Callable[[F], F]:
     """Decorate `__exit__` or `__aexit__`, so that a statement calls `leave(manager, block, frame, error)` instead.
 
     `block` is the argument of `attach`, or None. It is abandoned at the end of the statement unless `leave` returned.
@@ -197,7 +197,7 @@ class GeneratorBlock[T]:
     def abandon(self) -> None:
         self._generator.close()
 
-    def __call__(self, function: F) -> F:
+    def __call__[F: Callable[..., Any]](self, function: F) -> F:
         return contextmanager(self._make)()(function)
 
 

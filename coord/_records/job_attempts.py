@@ -42,7 +42,7 @@ class Attempt(NamedTuple):
 
 
 #: An attempt, after a sort key for its place in the job's history.
-PlacedAttempt = tuple[tuple[int, int, float, int], Attempt]
+type PlacedAttempt = tuple[tuple[int, int, float, int], Attempt]
 
 
 def stored_error(text: str) -> str:

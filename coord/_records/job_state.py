@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from hashlib import sha256
 from operator import attrgetter
-from types import MappingProxyType
 from typing import NamedTuple
 
 from coord._consensus.names import NameKind, key_job, parse_job
@@ -28,7 +27,7 @@ class JobHolder(NamedTuple):
     #: The revision of the grant. Only records that were written later can belong to this hold.
     revision: int
     #: With `lock_per_key`: the holders of the keys' own locks, by `key_job`.
-    keys: Mapping[str, JobHolder] = MappingProxyType({})
+    keys: Mapping[str, JobHolder] = frozendict()
 
 
 def exclusive_holders(name: str, holder: JobHolder) -> Mapping[str, JobHolder]:

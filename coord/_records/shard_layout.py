@@ -28,10 +28,10 @@ NAME_BYTES_MAX = 100
 _CHUNKS = 32
 
 #: A number below the count, or a whole key of the config map.
-Item = int | str
+type Item = int | str
 #: The count, or the prefix.
-Layout = int | str
-Rows = Iterable[tuple[str, KeyRecord]]
+type Layout = int | str
+type Rows = Iterable[tuple[str, KeyRecord]]
 
 
 class StoredPlan(NamedTuple):

@@ -17,7 +17,7 @@ from coord._reporting.rows import CycleRow
 _NAMES_MAX = 5
 
 #: A session's id or a lock's name. A session points to the locks that it awaits, and a lock to its holders.
-_Vertex = int | str
+type _Vertex = int | str
 
 
 def lock_cycles(locks: Iterable[tuple[str, Collection[HoldRecord], Sequence[Waiting]]]) -> dict[str, CycleRow]:

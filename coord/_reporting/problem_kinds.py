@@ -44,7 +44,7 @@ KINDS = (
 
 
 #: The JSON has only a problem's name, so a problem that was read from it has an "unknown" subject.
-SubjectKind = Literal["group", "member", "job", "election", "shards", "lock", "unknown"]
+type SubjectKind = Literal["group", "member", "job", "election", "shards", "lock", "unknown"]
 
 
 @dataclass(frozen=True)

@@ -16,7 +16,7 @@ from coord._records.shard_summary import ShardSummary, StoredSet, read_set, summ
 _KEYS_MAX = 10_000
 
 #: The keys of one set with their packed rows.
-_Packed = tuple[tuple[str, bytes], ...]
+type _Packed = tuple[tuple[str, bytes], ...]
 
 
 class ShardIndex:

@@ -16,7 +16,7 @@ RETIRED_SECONDS = 3600.0
 REMEMBERED_MAX = 200
 
 #: Returns the seconds since the last change of each election in the recent log.
-ElectionAges = Callable[[], Mapping[str, float]]
+type ElectionAges = Callable[[], Mapping[str, float]]
 
 
 class Vacancies:

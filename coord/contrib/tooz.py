@@ -23,7 +23,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import timedelta
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
 from tooz import ToozError, coordination, locking, utils
@@ -49,8 +49,6 @@ from coord.errors import (
     OutcomeUnknown,
     Unavailable,
 )
-
-T = TypeVar("T")
 
 _START_SECONDS = 10.0
 
@@ -220,7 +218,7 @@ class CoordDriver(CoordinationDriverCachedRunWatchers, CoordinationDriverWithExe
             raise coordination.MemberNotJoined(group_id, member_id)
         return utils.loads(found)
 
-    def _begin(self, function: Callable[[], T]) -> Any:
+    def _begin[T](self, function: Callable[[], T]) -> Any:
         """Run `function` on the executor that tooz starts and stops for its drivers, which has no public name."""
         return coordination.CoordinatorResult(self._executor.submit(function), translated)
 

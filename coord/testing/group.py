@@ -34,7 +34,7 @@ _VIRTUAL_DELAY = 0.001
 
 __all__ = ["DEFAULT_TIMEOUT", "QUICK", "Group", "GroupRuntime"]
 
-Link = tuple[str, str]
+type Link = tuple[str, str]
 
 
 class GroupRuntime(Protocol):

@@ -532,7 +532,7 @@ def _from_json(value: Any) -> Any:
     if isinstance(value, dict):
         if value.keys() == {_BYTES}:
             return bytes.fromhex(value[_BYTES])
-        return {key[1:] if key.startswith("$") else key: _from_json(item) for key, item in value.items()}
+        return {key.removeprefix("$"): _from_json(item) for key, item in value.items()}
     if isinstance(value, list):
         return [_from_json(item) for item in value]
     return value

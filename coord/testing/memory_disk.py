@@ -97,7 +97,7 @@ class NameChange:
                 names[name] = file
 
 
-_Change = _PendingWrite | _Resize | NameChange
+type _Change = _PendingWrite | _Resize | NameChange
 
 
 class MemoryDisk:

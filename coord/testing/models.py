@@ -40,12 +40,7 @@ class Model(Protocol):
         """Return the state after the operation, or None if the operation is impossible in `state`."""
 
 
-class _Absent:
-    def __repr__(self) -> str:
-        return "ABSENT"
-
-
-ABSENT = _Absent()
+ABSENT = sentinel("ABSENT")
 
 
 class ConfigModel:

@@ -18,7 +18,7 @@ from coord.testing.timeline import Timeline
 #: Maximum number of frames queued on a cut link. The oldest are dropped first.
 _HELD_MAX = 40
 
-Link = tuple[str, str]
+type Link = tuple[str, str]
 
 
 @dataclass(slots=True)

@@ -49,6 +49,6 @@ def _public_methods(cls: type) -> Iterator[Any]:
 
 
 def _resolve(annotation: object, function: Any) -> list[Any]:
-    names = vars(sys.modules[function.__module__])
+    names = vars(sys.modules[function.__module__]) | {one.__name__: one for one in function.__type_params__}
     values = [names[word] for word in re.findall(r"\w+", str(annotation)) if word in names]
     return [value.__bound__ if isinstance(value, TypeVar) else value for value in values]

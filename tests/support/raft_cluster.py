@@ -11,7 +11,6 @@ import random
 from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
-from typing import TypeVar
 
 from coord._consensus.raft.batch import COMMANDS, MEMBERSHIP, NOOP, Batch, encode_entry, make_batch
 from coord._consensus.raft.core import Core, InitialState
@@ -39,8 +38,6 @@ from coord._consensus.raft.messages import (
 )
 from coord._consensus.raft.roles import LEADER
 from coord._consensus.raft.settings import RaftSettings
-
-C = TypeVar("C")
 
 
 def incarnation_of(name: str) -> int:
@@ -243,7 +240,7 @@ class Member:
         self.outbox += sent
         return sent
 
-    def all(self, kind: type[C]) -> list[C]:
+    def all[C](self, kind: type[C]) -> list[C]:
         """Every command of this kind since the start."""
         return [command for command in self.done if isinstance(command, kind)]
 

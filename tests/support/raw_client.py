@@ -7,7 +7,7 @@ import random
 import struct
 import zlib
 from collections.abc import Callable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from coord._consensus.machine import commands
 from coord._consensus.raft.batch import encode_entry
@@ -35,7 +35,6 @@ from coord._platform.clock import clock
 from coord.transports.dialer import Dialer
 from support.waiting import MAX_WAIT
 
-M = TypeVar("M")
 _random = random.Random()
 
 
@@ -127,11 +126,11 @@ class RawClient:
         while clock() < deadline:
             self.poll(0.01)
 
-    def all(self, kind: type[M], member_name: str = "") -> list[M]:
+    def all[M](self, kind: type[M], member_name: str = "") -> list[M]:
         """Return the messages of this kind received so far, from one member or from all."""
         return [message for where, message in self.received if isinstance(message, kind) and member_name in ("", where)]
 
-    def next(self, kind: type[M], where: Callable[[M], bool] = lambda message: True) -> M:
+    def next[M](self, kind: type[M], where: Callable[[M], bool] = lambda message: True) -> M:
         """Wait for the next message of this kind, and return it."""
         start = len(self.received)
 

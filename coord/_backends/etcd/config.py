@@ -26,7 +26,7 @@ from coord.errors import Compacted, CoordError, QuotaExceeded, Unsupported
 _REVOKE_SECONDS = 0.5
 
 #: The results of a read. Maps each key, or each compare that is not about a single key, to the pairs that were found.
-ReadResults = dict[str | Command, list[kv.Pair]]
+type ReadResults = dict[str | Command, list[kv.Pair]]
 
 
 def _changes_in(command: Command) -> tuple[Sequence[Command], Sequence[Command]]:

@@ -30,7 +30,7 @@ _RETRY_SECONDS = 0.2, 2.0
 
 #: Called with changes, oldest first, and the revision up to which all were delivered. The first call has the keys that
 #: existed at the start.
-Changed = Callable[[list[kv.Pair], int], None]
+type Changed = Callable[[list[kv.Pair], int], None]
 
 
 class FeedContext(NamedTuple):

@@ -8,7 +8,9 @@ watch's last message, so a read first checks whether the keys have changed.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
+from itertools import batched
 
 from coord._backends.etcd import kv
 from coord._backends.etcd.feed import READ_SECONDS, FeedContext, WatchFeed
@@ -54,13 +56,12 @@ class WatchFeeds:
         now = self._loop.clock()
         since = now - CHECK_SECONDS / 2
         silent = [] if self._checks.busy else [feed for feed in self.open if feed.is_silent(since)]
-        for start in range(0, len(silent), _FEEDS_PER_REQUEST):
-            feeds = silent[start : start + _FEEDS_PER_REQUEST]
+        for feeds in batched(silent, _FEEDS_PER_REQUEST):
             request = kv.txn((), [{"request_range": feed.missed_changes_query()} for feed in feeds])
             task = partial(self._gateway.call, "kv/txn", request, now + READ_SECONDS)
             self._checks.begin(task, partial(self._checked, feeds, since))
 
-    def _checked(self, feeds: list[WatchFeed], since: float, answer: Json | Exception) -> None:
+    def _checked(self, feeds: Sequence[WatchFeed], since: float, answer: Json | Exception) -> None:
         if isinstance(answer, CoordError):
             return  # the next check retries, and renewals report what is wrong with etcd
         if isinstance(answer, Exception):

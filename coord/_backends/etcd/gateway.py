@@ -44,7 +44,7 @@ from coord.errors import (
     Unavailable,
 )
 
-Json = dict[str, Any]
+type Json = dict[str, Any]
 
 _BROKEN = (OSError, HTTPException, HTTPError, ValueError, RecursionError)
 _IDLE_MAX = 8

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import closing, suppress
+from itertools import batched
 from typing import NamedTuple
 
 from coord._backends.etcd import kv
@@ -43,8 +44,7 @@ def send_keepalive(
         if not session.renew(deadline):
             return KeepaliveResult(True, [])
         missing = []
-        for start in range(0, len(holds), _KEYS_PER_READ):
-            some = holds[start : start + _KEYS_PER_READ]
+        for some in batched(holds, _KEYS_PER_READ):
             spans = [{**kv.one(hold.claim.held_key(layout.lock(hold.name))), "keys_only": True} for hold in some]
             found_keys = kv.read(gateway, spans, deadline)[1]
             missing += [hold.claim.request for hold, pairs in zip(some, found_keys, strict=True) if not pairs]

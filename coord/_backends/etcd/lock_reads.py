@@ -14,7 +14,7 @@ from coord._backends.etcd.gateway import Json
 from coord._backends.etcd.lock_state import WAITING, WATCHED_MAX, LockClaim, LockState, rank_of
 
 #: Reads spans at one revision, and returns that revision and the keys of each span.
-Read = Callable[[Sequence[Json]], tuple[int, list[list[kv.Pair]]]]
+type Read = Callable[[Sequence[Json]], tuple[int, list[list[kv.Pair]]]]
 
 _GROWTH = 8
 _NEWEST_FIRST = {"sort_target": "CREATE", "sort_order": "DESCEND"}

@@ -15,7 +15,7 @@ from coord._backends.etcd.feed import Changed, WatchFeed
 from coord._backends.etcd.gateway import Json
 from coord.errors import CoordError
 
-Follow = Callable[[Json, Changed, Callable[[CoordError], None]], WatchFeed]
+type Follow = Callable[[Json, Changed, Callable[[CoordError], None]], WatchFeed]
 
 
 class _PrefixWatch:

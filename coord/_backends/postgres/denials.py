@@ -14,7 +14,7 @@ from coord._backends.postgres.state import LogState
 from coord._client.proposals import Proposal
 from coord._consensus.machine import commands, replies
 
-Done = Callable[[Any], None]
+type Done = Callable[[Any], None]
 
 
 class DoubtfulDenials:

@@ -29,7 +29,7 @@ from coord._backends.postgres.link import (
 )
 
 #: The row of a SELECT in text format, or an empty list if it returned none.
-Result = Sequence[bytes | None]
+type Result = Sequence[bytes | None]
 
 _BEGIN = "BEGIN ISOLATION LEVEL READ COMMITTED;"
 _ROW_HEADER = struct.Struct(">qqi")

@@ -29,7 +29,7 @@ _fix, _unfix = _FIXED.pack, _FIXED.unpack_from
 
 #: (revision, writes in progress, rows, index, last completed change). During a change, the rows may already contain
 #: some of the writes while the revision is still the old one, so readers must undo those writes.
-_Version = tuple[int, Sequence[Write], dict[str, bytes], KeyIndex, "_Undo"]
+type _Version = tuple[int, Sequence[Write], dict[str, bytes], KeyIndex, _Undo]
 _REVISION: Final = 0
 _WRITES: Final = 1
 _ROWS: Final = 2

@@ -18,7 +18,7 @@ from coord._consensus.machine.digests import MASK, lock_digest
 from coord._consensus.machine.expiry import Expiry
 
 #: (session, request), where `request` is the sequence number of the acquire command.
-RequestId = tuple[int, int]
+type RequestId = tuple[int, int]
 #: The `Ttl.sequence` of a revocation.
 _REVOKED = SIGNED_MAX
 

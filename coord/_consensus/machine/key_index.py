@@ -23,7 +23,7 @@ _BLOCK_FILLED = 96
 _BLOCK_MIN = 16
 
 #: All keys in order, split into blocks.
-Blocks = list[tuple[str, ...]]
+type Blocks = list[tuple[str, ...]]
 
 
 _first_of = itemgetter(0)

@@ -31,7 +31,7 @@ CHANGED = "changed"
 
 #: A lock-delay: (end for exclusive requests, end for shared requests, the lost owner or "" if there were several).
 #: Times are nanoseconds of cluster time.
-Delay = tuple[int, int, str]
+type Delay = tuple[int, int, str]
 
 
 class HoldRecord(NamedTuple):

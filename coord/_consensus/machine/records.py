@@ -10,9 +10,9 @@ from coord._consensus.machine.digests import record_digest
 
 #: A record as a plain tuple with the fields of `KeyRecord`. The garbage collector stops tracking plain tuples of
 #: numbers and bytes, but not instances. With a million keys, a collection takes 1 ms instead of 140 ms.
-Row = tuple[bytes, int, int, int, int, int, int]
+type Row = tuple[bytes, int, int, int, int, int, int]
 #: (key, row before, row after); None where the key does not exist.
-Write = tuple[str, "Row | None", "Row | None"]
+type Write = tuple[str, Row | None, Row | None]
 
 #: The bytes counted for each change in the history, in addition to its key and values.
 CHANGE_OVERHEAD_BYTES = 200

@@ -11,7 +11,7 @@ from collections.abc import Collection, Sequence
 from typing import Any, NamedTuple
 
 #: (name, incarnation)
-MemberId = tuple[str, int]
+type MemberId = tuple[str, int]
 _NUMBER_LIMIT, _EPOCH_LIMIT = 1 << 32, 1 << 62
 
 

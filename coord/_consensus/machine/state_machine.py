@@ -52,7 +52,7 @@ _PLAIN_PUT_SUFFIX = b"\xc2\x00\xff"
 _unpackb = msgpack.unpackb
 
 #: (session, sequence, reply): a command's identity and its reply. Sequence 0 is the command that opens the session.
-Outcome = tuple[int, int, Reply]
+type Outcome = tuple[int, int, Reply]
 
 
 class Machine(SharedState):

@@ -82,7 +82,7 @@ CHUNK_BYTES = 256 << 10
 _FRAME_BYTES_MAX = CHUNK_BYTES + (1 << 20) + (16 << 10)
 
 _LENGTH = struct.Struct("<I")
-_Row = tuple[Any, ...]
+type _Row = tuple[Any, ...]
 
 
 def nothing() -> None:
@@ -314,9 +314,7 @@ class _ChunkReader:
             if chunk is None:
                 raise DamagedState("the state is truncated")
             self._buffer += chunk
-        taken = bytes(self._buffer[:size])
-        del self._buffer[:size]
-        return taken
+        return self._buffer.take_bytes(size)
 
     def at_end(self) -> bool:
         while not self._buffer:

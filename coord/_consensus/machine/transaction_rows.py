@@ -12,7 +12,7 @@ from coord._consensus.machine.transaction_commands import decision_of, is_open
 PAGE_ROWS, _NAMES_MAX = 20, 10
 
 #: (id, state, owner, nanoseconds since its record was made, whether it is open, marker, pending branches, keys, locks)
-Row = tuple[Any, ...]
+type Row = tuple[Any, ...]
 
 
 def row_of(machine: SharedState, id: str, now: int) -> Row:

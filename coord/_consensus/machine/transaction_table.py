@@ -30,9 +30,9 @@ IN_DOUBT = "in doubt"
 RECORDS_MAX = 10_000
 
 #: The (lock, slot, shared) of a hold that a transaction requires.
-Pin = tuple[str, int, bool]
+type Pin = tuple[str, int, bool]
 #: (ceiling, exceptions): a session has closed all transaction numbers up to `ceiling`, except those in `exceptions`.
-Closed = tuple[int, tuple[int, ...]]
+type Closed = tuple[int, tuple[int, ...]]
 
 
 class Decision(NamedTuple):

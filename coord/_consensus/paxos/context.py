@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 #: Rows on disk: (STARTED, number of the start), (ADOPTED, roster), (CELL, key, its fields), (PROMISED, key, ballot),
 #: (DROPPED, key, floor), (COMMIT_ROW, transaction, its fields), (COMMIT_DROPPED, transaction, coordinator, order).
 STARTED, ADOPTED, CELL, PROMISED, DROPPED, COMMIT_ROW, COMMIT_DROPPED = range(7)
-Row = tuple[Any, ...]
+type Row = tuple[Any, ...]
 
 _ID_BITS = 40
 #: Bounds on the response timeout in seconds, after which a message is resent or its recipient is skipped.

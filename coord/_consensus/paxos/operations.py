@@ -36,9 +36,9 @@ WRITES = (SET, INCREMENT, SET_EXPIRING)
 OK, DIFFERS, NO_NUMBER, FULL, UNSENT, LOST = range(6)
 
 #: (kind, value, number)
-Operation = tuple[int, bytes, int]
+type Operation = tuple[int, bytes, int]
 #: (status, number). SET: the new version, 0 if there was nothing to delete; INCREMENT: the sum.
-Result = tuple[int, int]
+type Result = tuple[int, int]
 
 
 class RegisterCall:

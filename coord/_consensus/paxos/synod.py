@@ -16,7 +16,7 @@ LIMIT = 1 << 62
 
 #: (ballot promised, ballot accepted, value, version, notes). The first is never below the second. The value b"" is a
 #: tombstone. For the notes see `coord._consensus.paxos.operations`.
-Cell = tuple[Ballot, Ballot, bytes, int, bytes]
+type Cell = tuple[Ballot, Ballot, bytes, int, bytes]
 EMPTY: Cell = (ZERO, ZERO, b"", 0, b"")
 
 

@@ -17,7 +17,7 @@ import msgpack
 from coord._consensus.raft.membership import Membership, read_membership
 
 #: (attempt number, incarnation of the proposing seed)
-Ballot = tuple[int, int]
+type Ballot = tuple[int, int]
 NO_BALLOT = (0, 0)
 #: Any further seeds join later. A record with this many maximum-length names and addresses fits in one response.
 INITIAL_MEMBERS_MAX = 5

@@ -347,7 +347,7 @@ class Core(RaftState):
         self._hand_over()
 
 
-_Handler = Callable[[Core, str, Any], None]
+type _Handler = Callable[[Core, str, Any], None]
 
 _HANDLERS: dict[type, _Handler] = {
     VoteRequest: election.on_vote_request,

@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection, Sequence, Set
 WON, LOST, PENDING = "won", "lost", "pending"
 
 #: One set of voters, or two sets that must both agree. No set is empty.
-Quorums = Sequence[Collection[str]]
+type Quorums = Sequence[Collection[str]]
 
 
 def majority(count: int) -> int:

@@ -13,7 +13,7 @@ from bisect import bisect_right
 from collections import deque
 
 #: A local read's number, or (follower, its request number).
-Reader = int | tuple[str, int]
+type Reader = int | tuple[str, int]
 
 #: How many send times are kept.
 _ROUNDS_KEPT = 1024

@@ -68,7 +68,7 @@ RECORD_HEADER_BYTES = _SEED_AND_CRC.size + _REST.size
 #: Terms, indexes, times and sequence numbers stay below this limit, so that incrementing them cannot overflow.
 NUMBER_LIMIT = 3 << 62
 
-Buffer = bytes | memoryview
+type Buffer = bytes | memoryview
 
 
 class AcceptorWrite(NamedTuple):

@@ -31,7 +31,7 @@ _TRANSFER = "transfer"
 #: A transfer waits this many seconds for the successor, which is well below the request timeouts of web servers.
 _TRANSFER_SECONDS = 10.0
 
-Reply = dict[str, Any]
+type Reply = dict[str, Any]
 
 
 class UnknownJob(CoordError):

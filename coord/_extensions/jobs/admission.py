@@ -45,7 +45,7 @@ class Sleep(NamedTuple):
 
 
 #: A function may block until the group responds.
-Step = Acquire | Sleep | Callable[[], Any]
+type Step = Acquire | Sleep | Callable[[], Any]
 
 
 class Admission:

@@ -44,7 +44,7 @@ _SURVIVOR_POLL_SECONDS = 1.0
 STUCK_MAX = 3
 
 #: Returns whether to log a problem now.
-ReportFilter = Callable[[object], bool]
+type ReportFilter = Callable[[object], bool]
 
 
 class Step(Enum):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Callable
+from itertools import batched
 from typing import NamedTuple
 
 from coord._consensus.machine.job_selection import SAMPLE, SAMPLE_MAX
@@ -158,8 +159,8 @@ def _list(caller: Caller, period: Period, *, whole: bool) -> _JobEntries:
 
 
 def _delete(caller: Caller, entries: list[Entry]) -> None:
-    for start in range(0, len(entries), DELETES_MAX):
-        batch = {entry.key: entry.revision for entry in entries[start : start + DELETES_MAX]}
+    for some in batched(entries, DELETES_MAX):
+        batch = {entry.key: entry.revision for entry in some}
         while batch:
             try:
                 with ConfigMap(caller).transaction() as transaction:

@@ -6,7 +6,7 @@ import math
 from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta, tzinfo
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 from zoneinfo import ZoneInfo
 
 from coord._consensus.names import shown_job
@@ -37,8 +37,6 @@ if TYPE_CHECKING:
     from coord._features.work import WorkCall
 
 _log = Log("coord.jobs")
-
-T = TypeVar("T", bound="rules.StoredTimetable | None")
 
 
 #: The declared schedules by name.
@@ -251,7 +249,9 @@ class Schedule:
         )
         return True
 
-    def update_key(self, store: CoordinatorStore, change: Callable[[rules.StoredTimetable | None], T]) -> tuple[T, int]:
+    def update_key[T: rules.StoredTimetable | None](
+        self, store: CoordinatorStore, change: Callable[[rules.StoredTimetable | None], T]
+    ) -> tuple[T, int]:
         """Apply `change` to the stored timetable. Return the result, and the key's revision or 0 if it was written.
 
         The key is written only if its value changes.

@@ -6,6 +6,7 @@ All functions block until the group responds. `by` names the person or process t
 from __future__ import annotations
 
 from contextlib import suppress
+from itertools import batched
 from typing import NamedTuple
 
 from coord._consensus.names import has_item, item_of, items_prefix, key_job, parse_job, shown_job
@@ -228,8 +229,8 @@ def _remove_item(store: JobStore, name: str) -> None:
 
 def _delete(store: JobStore, name: str, entries: list[Entry]) -> None:
     """Delete `entries` in order. Raises CoordError at the first key that has been written since it was read."""
-    for start in range(0, len(entries), DELETES_MAX):
-        batch = {entry.key: entry.revision for entry in entries[start : start + DELETES_MAX]}
+    for some in batched(entries, DELETES_MAX):
+        batch = {entry.key: entry.revision for entry in some}
         try:
             store.delete_together(batch)
         except store.errors:

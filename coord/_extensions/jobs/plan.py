@@ -27,7 +27,7 @@ _KEEP_PERIODS, _KEEP_SECONDS_MIN = 100, 600.0
 #: The value of the timetable's key: `when`, `tz`, `since`, `next`, `following` and `renewed`. If the run for
 #: `next` is meant to start later, `start` has that time. `first` is the due time that ran because of `immediately`.
 #: `undeclared` counts the hours for which workers have served without declaring the timetable.
-StoredTimetable = dict[str, Any]
+type StoredTimetable = dict[str, Any]
 
 
 class Superseded(CoordError):

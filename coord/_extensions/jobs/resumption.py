@@ -35,7 +35,7 @@ from coord.errors import Conflict, CoordError, LockLost, NotHeld, OutcomeUnknown
 _log = Log("coord.jobs")
 
 #: Returns new handles for the locks of a run, given their priority. They must be acquired in that order.
-NewLocks = Callable[[int], list[Lock]]
+type NewLocks = Callable[[int], list[Lock]]
 
 #: The longest pause between two attempts to resume a run or to record its result.
 _PAUSE_SECONDS = 1.0

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from coord._features.calls.config_writes import Entry
 
 #: `read(path, linearizable)` returns the value and the revision of a config key, or `(None, 0)` if it is absent.
-Read = Callable[[str, bool], tuple[Any, int]]
+type Read = Callable[[str, bool], tuple[Any, int]]
 
 #: The config map rejects a TTL of 0.
 _TTL_MIN = 0.001

@@ -108,7 +108,7 @@ class Barrier:
 
 _OUT, _ENTERING, _WITHDRAWING, _INSIDE, _LEAVING = "out", "entering", "withdrawing", "inside", "leaving"
 #: Maps each seat's name to the revision at which it was taken and the `count` that its participant passed.
-_Seats = dict[str, tuple[int, int]]
+type _Seats = dict[str, tuple[int, int]]
 
 
 class DoubleBarrier(Reconciler):

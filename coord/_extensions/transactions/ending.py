@@ -35,7 +35,7 @@ _UNFINISHED = (
 )
 
 #: Commits or rolls back a branch according to the transaction's outcome, and returns whether it has done so.
-Finish = Callable[[Branch], bool]
+type Finish = Callable[[Branch], bool]
 
 
 class _Progress(Enum):

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from datetime import timedelta
 from functools import partial
 from types import TracebackType
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 from coord._concurrency.threads import Waiter
 from coord._consensus.machine.values import Value, decode_value, encode_value
@@ -36,8 +36,6 @@ from coord.errors import (
     TransactionInDoubt,
     Unsupported,
 )
-
-T = TypeVar("T")
 
 _log = Log("coord.transactions")
 
@@ -93,7 +91,7 @@ class ThreePhaseTransaction:
         self._decision: Waiter | None = None
         self._ending = Ending(self.id, self._branches, self._loop.clock)
 
-    def enlist(self, resource: T, *, name: str) -> T:
+    def enlist[T](self, resource: T, *, name: str) -> T:
         """Enlist a resource, as in `DistributedTransaction.enlist`. The resource must support prepared transactions,
         and must be registered in this process."""
         self._check_open()

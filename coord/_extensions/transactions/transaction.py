@@ -7,7 +7,7 @@ import sys
 import weakref
 from datetime import timedelta
 from types import TracebackType
-from typing import Any, TypeVar
+from typing import Any
 
 from coord._consensus.machine.commands import BRANCHES_MAX
 from coord._extensions.transactions.commit import Commit
@@ -21,8 +21,6 @@ from coord._features.config.config_map import ConfigMap, Transaction, changes_of
 from coord._features.running.enclosing import full_timeouts
 from coord._logs.logs import Log
 from coord.errors import ConfigurationError, Conflict, CoordError, ForkedError, HeuristicMixed, QueueFull, Unavailable
-
-T = TypeVar("T")
 
 _log = Log("coord.transactions")
 
@@ -54,7 +52,7 @@ class DistributedTransaction(Transaction):
         """
         return self._commit.id if self._commit is not None and self._commit.is_known else ""
 
-    def enlist(self, resource: T, *, name: str, mode: Mode = None) -> T:
+    def enlist[T](self, resource: T, *, name: str, mode: Mode = None) -> T:
         """Start a transaction on `resource` that commits or rolls back together with this transaction. Return
         `resource`.
 

@@ -46,7 +46,7 @@ from coord.errors import (
 )
 from coord.options import Options
 
-Feature = Literal["cluster", "registers", "transactions"]
+type Feature = Literal["cluster", "registers", "transactions"]
 
 
 class Registration(Protocol):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import cached_property, partial
-from typing import TypeVar
 
 from coord._client.view import Answered, ConsensusView, Later, timeout_error
 from coord._concurrency.threads import copy_error
@@ -20,8 +19,6 @@ from coord._member.replica import Replica, member_of
 from coord._reporting.group_facts import GroupFacts
 from coord._reporting.member_problems import why_no_commit
 from coord.errors import CoordError, IdentityError, MembershipError, OutcomeUnknown, Unavailable
-
-T = TypeVar("T")
 
 
 class MemberView(LocalView, ConsensusView):
@@ -52,7 +49,7 @@ class MemberView(LocalView, ConsensusView):
     def transactions(self, after: str, timeout: float) -> Sequence[transaction_rows.Row]:
         return self._confirmed(lambda: queries.unfinished_transactions(self.copy, after), timeout)
 
-    def _confirmed(self, read: Callable[[], T], timeout: float) -> T:
+    def _confirmed[T](self, read: Callable[[], T], timeout: float) -> T:
         deadline = deadline_after(self._loop.clock(), timeout)
         self._caller.confirm_reads(timeout)
         found: T = self._loop.call(read, time_left(deadline, self._loop.clock()))

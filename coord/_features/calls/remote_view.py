@@ -18,7 +18,7 @@ import weakref
 from collections.abc import Callable, Generator, Sequence
 from contextlib import suppress
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from coord._client.remote.caches import Caches
 from coord._client.remote.connection import NEVER, MemberConnection
@@ -93,7 +93,6 @@ if TYPE_CHECKING:
     from coord._client.loop import Loop
     from coord._concurrency.event_loops import TaskWaiter
 
-T = TypeVar("T")
 
 _log = Log("coord.config")
 
@@ -287,7 +286,7 @@ class RemoteView(ConsensusView):
             steps.run(reader.refresh(max_age, None))
         return reader
 
-    def look_in_task(
+    def look_in_task[T](
         self,
         look: Look[T],
         new_waiter: Callable[[], TaskWaiter],
@@ -763,7 +762,7 @@ class RemoteReader:
         self._view.caches.doubt()
         return found
 
-    def _record_read(self, found: T, mirror: KeyMirror) -> T:
+    def _record_read[T](self, found: T, mirror: KeyMirror) -> T:
         """Record the revision of `mirror`, the cache that served a read. Return `found` unchanged.
 
         This keeps later reads from other caches from returning older data.
@@ -838,7 +837,7 @@ class _TaskReader(RemoteReader):
     _answer: QueryResponse | None = None
     _is_on_thread = False
 
-    def apply(self, look: Look[T], new_waiter: Callable[[], TaskWaiter]) -> steps.Steps:
+    def apply[T](self, look: Look[T], new_waiter: Callable[[], TaskWaiter]) -> steps.Steps:
         mirror = None if look.prefix is None else self._cached(look.prefix)
         if mirror is None or not is_long(look, mirror.copy):
             try:

@@ -40,9 +40,9 @@ class WaitStep[W: ResponseWaiter]:
     seconds: float
 
 
-Steps = Generator[Any, Any]
+type Steps = Generator[Any, Any]
 #: Sends a write from the calling thread, and returns the reply; None if the loop has taken the write over.
-InlineWrite = Callable[[Loop, Proposal, float], Any]
+type InlineWrite = Callable[[Loop, Proposal, float], Any]
 
 
 class RequestSender(Protocol):

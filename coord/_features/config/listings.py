@@ -6,6 +6,7 @@ Decoding a million keys takes seconds, so the GIL is yielded between chunks.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from itertools import batched
 from types import MappingProxyType
 from typing import Any
 
@@ -55,10 +56,7 @@ def _chunks(prefix: str, omitted: tuple[str, ...], reader: ConfigReader) -> Iter
         encoded = reader.values(prefix)
     else:
         records = reader.range(prefix)[1]
-        encoded = (
-            [(key, record.value) for key, record in records[start : start + STRIDE]]
-            for start in range(0, len(records), STRIDE)
-        )
+        encoded = ([(key, record.value) for key, record in some] for some in batched(records, STRIDE))
     done = 0
     for chunk in encoded:
         yield [(key, decode_value(value)) for key, value in chunk if not (omitted and key.startswith(omitted))]

@@ -24,7 +24,7 @@ from coord._features.running.enclosing import is_inside_block, is_inside_work
 from coord._lifecycle.lifecycle import State
 from coord.errors import ErrorKind, PermanentError, TooStale, Unavailable, kind_of
 
-_Seconds = float | timedelta | None
+type _Seconds = float | timedelta | None
 
 _RUNNING = State.RUNNING
 #: Seconds between two checks of whether an outage has become known, while the group is down.

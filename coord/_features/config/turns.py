@@ -12,7 +12,7 @@ from collections.abc import Callable, Hashable
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from coord._client.loop import Loop
 from coord._concurrency.threads import Waiter
@@ -20,8 +20,6 @@ from coord._features.calls.caller import Caller, CallerVar
 from coord._features.calls.steps import ResponseWaiter, Steps, WaitStep, run
 from coord._features.running import lost_terms
 from coord.errors import CoordError, Unavailable
-
-T = TypeVar("T")
 
 #: A queue of updates that has not advanced for this many seconds is bypassed, because its first caller may be stuck.
 STALL_SECONDS = 1.0
@@ -139,7 +137,7 @@ class Turn:
         if (queue := self._queue) is not None:
             queue.progressed_at = self._loop.clock()
 
-    def run(self, function: Callable[..., T], /, *arguments: Any, **keywords: Any) -> T:
+    def run[T](self, function: Callable[..., T], /, *arguments: Any, **keywords: Any) -> T:
         """Call `function`. Its updates of the same subject use this turn, instead of waiting for it."""
         outer = _current.get()
         try:

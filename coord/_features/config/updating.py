@@ -4,14 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from copy import copy
-from typing import Any, TypeVar
+from typing import Any
 
-from coord._consensus.machine.values import Value
 from coord._features.usage.callbacks import check_result
 from coord._platform.interrupts import ignoring
-
-#: The result of a function that is passed to `update`.
-Updated = TypeVar("Updated", bound=Value)
 
 
 class NoTtl:

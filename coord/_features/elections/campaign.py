@@ -50,7 +50,7 @@ _BOOST_SECONDS = 1.0
 _BODY = "body"
 
 #: Calls its argument as a task of a term.
-Task = Callable[[Callable[[], None]], None]
+type Task = Callable[[Callable[[], None]], None]
 
 
 class Wording(NamedTuple):

@@ -23,7 +23,7 @@ from coord._host import process_locks
 from coord.transports.address import Address
 
 #: Takes a lock's name and a timeout, and returns the holders that the group confirms.
-ReadHolders = Callable[[str, float], Sequence[HoldRecord]]
+type ReadHolders = Callable[[str, float], Sequence[HoldRecord]]
 
 
 class LocalHost(NamedTuple):

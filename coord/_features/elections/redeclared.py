@@ -18,7 +18,7 @@ from coord._features.work import AsyncHook
 from coord._process import frameworks
 
 #: The functions that remove hooks, by the election, the kind of hook, and the file and name of its function.
-_Declared = dict[tuple[str, str, str, str], list[Callable[[], None]]]
+type _Declared = dict[tuple[str, str, str, str], list[Callable[[], None]]]
 
 
 @dataclass

@@ -20,9 +20,9 @@ from coord._features.usage.callbacks import implementation, is_async, name_of
 from coord._features.work import AsyncHook
 
 #: Receives the rest of a function as a hook, and calls that hook when the term ends.
-Suspend = Callable[[Callable[[Leadership], None]], None]
+type Suspend = Callable[[Callable[[Leadership], None]], None]
 
-_ENDED = object()
+_ENDED = sentinel("_ENDED")
 
 
 def _inside(manager: Any) -> Generator[None]:

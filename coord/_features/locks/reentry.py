@@ -36,7 +36,7 @@ _ENDLESS_TTL = 9e8
 
 #: The name of a lock, a process, a thread and the ASGI request that it serves. A forked child is not its parent, under
 #: gevent a greenlet can find the task of another greenlet running, and a pool's thread alternates between requests.
-_Place = tuple[str, int, int, int]
+type _Place = tuple[str, int, int, int]
 
 
 class KeeperSource(Protocol):

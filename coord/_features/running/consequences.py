@@ -36,7 +36,7 @@ class Seen(Enum):
     ASSIGNED_EVENT = auto()
 
 
-SeenSet = frozenset[Seen]
+type SeenSet = frozenset[Seen]
 
 
 @dataclass(frozen=True)

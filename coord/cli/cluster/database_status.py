@@ -21,7 +21,7 @@ from coord.errors import CoordError
 if TYPE_CHECKING:
     from coord._backends.postgres.direct import Database
 
-Summary = dict[str, Any]
+type Summary = dict[str, Any]
 
 
 def summaries(settings: Settings) -> Generator[Summary | CommandError]:

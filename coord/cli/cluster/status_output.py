@@ -22,7 +22,7 @@ _ELECTION_HEADER = "ELECTION", "LEADER", "CANDIDATES", "LAST FAILURE"
 _CANDIDATES_MAX = 3
 
 
-Reply = dict[str, Any]
+type Reply = dict[str, Any]
 
 
 def rank(reply: Reply) -> tuple[int, bool]:

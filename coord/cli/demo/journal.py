@@ -9,7 +9,7 @@ from typing import Any, Literal, NamedTuple
 
 from coord._platform.clock import clock
 
-Kind = Literal["started", "elected", "flag", "holding", "invoice", "stalled", "paused", "replica", "failed"]
+type Kind = Literal["started", "elected", "flag", "holding", "invoice", "stalled", "paused", "replica", "failed"]
 
 
 class Entry(NamedTuple):

@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 from coord._backends.control.errors import CommandError
 from coord._platform.clock import clock
@@ -14,8 +13,6 @@ from coord.cli.demo.processes import NAMES, Workers
 from coord.cli.demo.scrape import scrape
 from coord.cli.demo.verification import find_violations
 from coord.cli.output import BOLD, CYAN, DIM, GREEN, RED, YELLOW, style
-
-T = TypeVar("T")
 
 #: The demo fails if one step takes longer than this; each should take a few seconds at most.
 LIMIT_SECONDS = 60.0
@@ -149,7 +146,7 @@ class Story:
 
     # -- reading the journals
 
-    def _until(self, find: Callable[[], T], failure: str) -> T:
+    def _until[T](self, find: Callable[[], T], failure: str) -> T:
         """Read the journals until `find` returns a true value, and return that value."""
         deadline = clock() + LIMIT_SECONDS
         while True:

@@ -28,7 +28,7 @@ DIVERGED, NOT_COMPARABLE = FAILED, NO_QUORUM
 _PAUSE_SECONDS = 0.1
 
 #: Maps each log index to the state hashes that members reported for it, by member name.
-Hashes = dict[int, dict[str, str]]
+type Hashes = dict[int, dict[str, str]]
 
 
 def add_parser(subparsers: Subparsers) -> None:

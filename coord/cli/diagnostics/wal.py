@@ -32,7 +32,7 @@ OK, DAMAGED, USAGE = 0, 1, 2
 #: A running member may delete a segment during a read, in which case the whole read is retried.
 _ATTEMPTS = 5
 
-Row = dict[str, object]
+type Row = dict[str, object]
 
 
 _DESCRIPTION = "Print or verify the log of a running or stopped member. The data directory is not modified."

@@ -39,7 +39,7 @@ from coord.cli.output import report
 from coord.cli.subparsers import Subparsers
 from coord.errors import CoordError
 
-_Action = Callable[[JobStore, argparse.Namespace], int]
+type _Action = Callable[[JobStore, argparse.Namespace], int]
 
 
 def add_parser(subparsers: Subparsers) -> None:

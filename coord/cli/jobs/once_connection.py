@@ -42,7 +42,7 @@ from coord.transports.socket_paths import ATTACH, socket_path
 _EXPIRY_SECONDS = 360.0
 _POLL_SECONDS = 0.1
 
-IsDone = Callable[[ControlClient], bool]
+type IsDone = Callable[[ControlClient], bool]
 
 
 def connect(args: argparse.Namespace, period: Period, is_done: IsDone) -> ControlClient | None:

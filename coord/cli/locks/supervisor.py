@@ -55,7 +55,7 @@ The command can use the terminal, but without job control. An executable script 
 #: The termination reason when this process receives a signal.
 _SIGNALLED = "coord received a signal"
 #: Starts the command, given the fencing token and the sequencer.
-Start = Callable[[int, str, float], Child]
+type Start = Callable[[int, str, float], Child]
 
 
 def add_grace(parser: argparse.ArgumentParser) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import math
 from collections.abc import Sequence
+from itertools import batched
 
 from coord._backends.control.errors import CommandError
 from coord._backends.etcd import kv
@@ -24,7 +25,7 @@ _BATCH_KEYS, _BATCH_BYTES = 100, 256 << 10
 _KEYS_SECONDS = 600.0
 
 #: (key, encoded value, expiry time on `clock` or None)
-Key = tuple[str, bytes, float | None]
+type Key = tuple[str, bytes, float | None]
 
 
 class EtcdTarget(Target):
@@ -68,7 +69,7 @@ class EtcdTarget(Target):
 
     def copy(self, claim: NamespaceClaim, seen: MoveProgress) -> bool:
         keys = self._keys(seen.time)
-        if not all(self._put(claim, keys[start : start + _BATCH_KEYS]) for start in range(0, len(keys), _BATCH_KEYS)):
+        if not all(self._put(claim, some) for some in batched(keys, _BATCH_KEYS)):
             return False
         self.raise_epoch(seen.epoch)
         return True

@@ -7,9 +7,6 @@ import tempfile
 import traceback
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
 class Runner:
@@ -20,7 +17,7 @@ class Runner:
         self._attempts = 0
         self.failures: list[tuple[str, Exception]] = []
 
-    def attempt(self, name: str, case: Callable[[Path], T]) -> T | None:
+    def attempt[T](self, name: str, case: Callable[[Path], T]) -> T | None:
         """Return the result of `case`. If it raises, print and record the failure, and return None."""
         self._attempts += 1
         directory = Path(tempfile.mkdtemp(prefix=self._prefix))

@@ -17,14 +17,11 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, Self
 
 import coord
 from coord._platform.clock import clock
 from support.checkout import search_path
-
-T = TypeVar("T")
-F = TypeVar("F", bound="Fleet")
 
 #: The timeout of each wait, in seconds.
 DEADLINE = 180.0
@@ -58,7 +55,7 @@ class Fleet(ABC):
         #: Every pod that was ever started, oldest first.
         self.pods: list[Pod] = []
 
-    def __enter__(self: F) -> F:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, kind: object, error: object, traceback: object) -> None:
@@ -179,7 +176,7 @@ class Fleet(ABC):
 
     # -- Waiting
 
-    def wait(self, condition: Callable[[], T], what: str, seconds: float = DEADLINE) -> T:
+    def wait[T](self, condition: Callable[[], T], what: str, seconds: float = DEADLINE) -> T:
         """Return the first true result of `condition`. Fails if a pod exits without having been signalled."""
         deadline = clock() + seconds
         while True:

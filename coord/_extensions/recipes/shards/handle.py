@@ -6,7 +6,7 @@ import os
 from collections.abc import Callable
 from datetime import timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Any, Literal, TypeVar
+from typing import TYPE_CHECKING, Any, Literal
 
 from coord._client.stop_state import StopPhase
 from coord._consensus.machine.commands import KEY_BYTES_MAX
@@ -28,8 +28,6 @@ from coord.errors import ClosedError, ConfigurationError
 
 if TYPE_CHECKING:
     from coord._client.loop import Loop
-
-Function = TypeVar("Function", bound=Callable[[Shard], object])
 
 
 #: The handles that have a function, by name.
@@ -66,7 +64,7 @@ class Shards:
         self._worker: Worker | None = None
         self._closed = False
 
-    def on_assigned(self, fn: Function) -> Function:
+    def on_assigned[Function: Callable[[Shard], object]](self, fn: Function) -> Function:
         """Make this process a worker, and call `fn(shard)` on a separate thread for each item assigned to it.
 
         Returns `fn` without blocking. The worker starts when the coordinator does, and again after each restart.

@@ -9,6 +9,7 @@ from __future__ import annotations
 import secrets
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Sequence
+from itertools import batched
 from typing import Any
 
 from coord._extensions.transactions.participants.base import MARKABLE, Xid
@@ -68,8 +69,7 @@ class DecisionTable(ABC):
         return self._read("SELECT id FROM coord_decisions WHERE outcome = 'commit'")
 
     def unmark(self, ids: Sequence[str]) -> None:
-        for start in range(0, len(ids), _DELETE_BATCH_SIZE):
-            some = ids[start : start + _DELETE_BATCH_SIZE]
+        for some in batched(ids, _DELETE_BATCH_SIZE):
             self._write(f"DELETE FROM coord_decisions WHERE id IN ({', '.join('?' * len(some))})", *some)
 
     def tpc_recover(self) -> Iterable[Xid]:

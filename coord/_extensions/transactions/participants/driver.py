@@ -14,8 +14,8 @@ IDLE, ACTIVE, IN_TRANSACTION, FAILED = 0, 1, 2, 3
 STANDBY_WAIT = "SyncRepWaitForLSN"
 
 #: Runs a coroutine of an asynchronous connection on its event loop, and returns the result.
-Await = Callable[[Any], Any]
-Rows = list[tuple[str, ...]]
+type Await = Callable[[Any], Any]
+type Rows = list[tuple[str, ...]]
 
 
 class PostgresDriver(ABC):

@@ -8,7 +8,7 @@ from typing import Any
 
 from coord._extensions.transactions.participants.base import Participant, Xid
 
-Adapt = Callable[[Any], Participant]
+type Adapt = Callable[[Any], Participant]
 
 
 class Wrapper(ABC):

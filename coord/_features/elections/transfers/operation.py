@@ -27,7 +27,7 @@ _ANSWER_SECONDS = 10.0
 _POLL_SECONDS = 0.1
 
 #: Returns a list that has the given election, if it exists.
-Lookup = Callable[[str], list[ElectionRow]]
+type Lookup = Callable[[str], list[ElectionRow]]
 
 
 class Store(Protocol):

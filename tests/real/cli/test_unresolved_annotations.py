@@ -69,5 +69,6 @@ def test_decorators_and_hooks_call_the_function(tmp_path):
         until(lambda: {"led", "ran"} <= set(seen))
         assert here.locked(name, timeout=MAX_WAIT)(work)(1) == 1
         assert here.locked("held", timeout=MAX_WAIT)(held)(2) == 2
-        assert here.leader_only()(work)(3) == 3
+        guarded = here.leader_only("leader")(work)
+        until(lambda: guarded(3) == 3)
         assert here.once("once", key="day")(work)(4) == 4

@@ -30,8 +30,9 @@ from coord._features.config.config_map import ABSENT, ConfigMap, Transaction
 from coord._features.elections.election import Election
 from coord._features.elections.leadership import Leader, Leadership, Observation
 from coord._features.fencing.guard import FenceGuard
+from coord._features.locks.description import Holder, LockInfo, WaiterInfo
 from coord._features.locks.hold import Hold
-from coord._features.locks.lock import Holder, Lock, LockInfo, WaiterInfo
+from coord._features.locks.lock import Lock
 from coord._features.pickles import exported_by, publish
 from coord._features.problem import Problem
 from coord._features.session import Session

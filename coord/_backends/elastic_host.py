@@ -12,7 +12,8 @@ import time
 
 from coord._backends import presence
 from coord._backends.helper import Helper
-from coord._backends.host import Host, HostSelector
+from coord._backends.host import Host
+from coord._backends.host_selector import HostSelector
 from coord._concurrency.threads import is_awaited
 from coord._consensus.storage.directory import is_locked
 from coord._consensus.wire.client_messages import Declined

@@ -8,7 +8,6 @@ application, and so must a takeover of the member, because the workers are alrea
 
 from __future__ import annotations
 
-import inspect
 import os
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -25,6 +24,7 @@ from coord._logs.logs import Log
 from coord._logs.warn_once import WarnOnce
 from coord._member.replica import member_of
 from coord._platform import containers
+from coord._platform.frames import calling_module
 from coord._process import frameworks, service
 from coord._settings import setting_warnings, variables
 from coord._settings.paths import expand_path
@@ -47,7 +47,7 @@ class SecondGroupGuard(StartGuard):
         #: The data directory as it was configured, and as the backend uses it.
         self._path, self._directory = path, directory
         #: The file of the module that has created the coordinator, or "" if there is none.
-        self.module = _calling_module()
+        self.module = calling_module()
         #: Functions that find the settings which were meant to lead to other machines. The first start calls them.
         self.finders: list[Callable[[], list[Mistake]]] = []
         #: Whether the group's name and the path may come from variables or files, which no shell has processed.
@@ -232,12 +232,3 @@ def _is_exempt() -> bool:
     # Deployments set CI=false for the sake of JavaScript build tools.
     is_ci = variables.BOOLEANS.get(os.environ.get("CI", "").lower() or "false", True)
     return is_ci or frameworks.is_under_test() or frameworks.is_interactive()
-
-
-def _calling_module() -> str:
-    """Return the file of the nearest caller outside coord, or "" if it has none."""
-    frame = inspect.currentframe()
-    while frame is not None and str(frame.f_globals.get("__name__")).partition(".")[0] == "coord":
-        frame = frame.f_back
-    file = None if frame is None else frame.f_globals.get("__file__")
-    return file if isinstance(file, str) and os.path.isfile(file) else ""

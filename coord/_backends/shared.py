@@ -15,7 +15,9 @@ from coord._backends.directory_users import DirectoryUser
 from coord._backends.discovery import with_name
 from coord._backends.elastic_host import ElasticHost, ElasticSelector
 from coord._backends.helper import Helper
-from coord._backends.host import Host, HostMember, HostSelector, attach_address
+from coord._backends.host import Host, attach_address
+from coord._backends.host_member import HostMember
+from coord._backends.host_selector import HostSelector
 from coord._backends.kills import KillCounter
 from coord._backends.member_config import MemberConfig, StartPolicy
 from coord._backends.metric_readers import WorkerReader

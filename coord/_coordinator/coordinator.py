@@ -40,11 +40,13 @@ from coord._features.config.config_map import ConfigMap
 from coord._features.elections import decorators as elections
 from coord._features.elections.election import Election, LeaderHook
 from coord._features.elections.stopping import LeaderWork
-from coord._features.locks import closing
+from coord._features.locks import during_stop
 from coord._features.locks import lock as locks
+from coord._features.locks.decorator import locked
 from coord._features.locks.hold import Hold
 from coord._features.locks.lock import Lock
 from coord._features.locks.options import LockOptions
+from coord._features.locks.sequencers import check_sequencer
 from coord._features.locks.several import Locks, Request
 from coord._features.running.background import BackgroundWork
 from coord._features.session import Session
@@ -229,7 +231,7 @@ class Coordinator:
         you need those. While other threads run, a lock that is still held passes on only after the process has ended.
         A second SIGTERM ends the process immediately.
         """
-        wait = closing.stop_waiter(self._caller)
+        wait = during_stop.stop_waiter(self._caller)
         if timeout_seconds(timeout, self._caller.default_timeout) != math.inf:
             return wait_for_stop(self._caller, wait, timeout)
         with sigterm.stopping_first() as is_signalled:
@@ -534,7 +536,7 @@ class Coordinator:
         TypeError for a coroutine or generator function, or if the function returns an awaitable or a generator. It also
         raises TypeError above a route, task, schedule, hook or `contextmanager`, and for a name such as "c/{customer}".
         """
-        return locks.locked(self._caller, name, on_busy=on_busy, **options_in(LockOptions, locals()))
+        return locked(self._caller, name, on_busy=on_busy, **options_in(LockOptions, locals()))
 
     @guesses.usage('@here.once("name", key=lambda: str(date.today()))')
     def once(
@@ -745,7 +747,7 @@ class Coordinator:
 
         Raises ValueError if `text` is not a sequencer.
         """
-        return locks.check_sequencer(self._caller, text, linearizable=linearizable, timeout=timeout)
+        return check_sequencer(self._caller, text, linearizable=linearizable, timeout=timeout)
 
     def election(
         self,
@@ -937,7 +939,7 @@ def bounded_timeout(timeout: float | timedelta) -> float:
 
 def wait_for_stop(
     caller: Caller,
-    wait: closing.StopWaiter,
+    wait: during_stop.StopWaiter,
     timeout: float | timedelta | None,
     is_signalled: Callable[[], bool] | None = None,
 ) -> bool:

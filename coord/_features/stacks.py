@@ -2,20 +2,16 @@
 
 from __future__ import annotations
 
-import sys
 import traceback
-from collections.abc import Iterator
-from types import FrameType
 from typing import Any
 
 from coord._logs.tracebacks import application_traceback, is_internal
 from coord._platform.forks import WeakOrderedSet
+from coord._platform.frames import Frames, frames_of, occupants
 from coord._platform.interrupts import ignoring
 from coord._records.job_attempts import ERROR_LENGTH_MAX, TRACEBACK_LENGTH_MAX
 from coord._text.passwords import without_passwords
 from coord._text.strings import printable, shortened_lines
-
-type _Frames = list[tuple[FrameType, int]]
 
 #: The event loops from which `coord.aio` was used.
 EVENT_LOOPS: WeakOrderedSet[Any] = WeakOrderedSet()
@@ -28,37 +24,13 @@ def stack_of(thread: int, coroutine: object) -> str:
     The stack is only a diagnostic, so a failure to read it must not keep the caller from cancelling the work.
     """
     with ignoring(Exception):
-        text = _format(_frames_of(thread, coroutine))
+        text = _format(frames_of(thread, coroutine))
         with ignoring(Exception):
-            for other in _occupants(coroutine):
+            for other in occupants(coroutine, EVENT_LOOPS.all()):
                 text += "Another task is running on the event loop, and may be blocking it.\n"
-                text += _format(_frames_of(thread, other))
+                text += _format(frames_of(thread, other))
         return without_passwords(text)
     return "The stack is unavailable on this interpreter.\n"
-
-
-def _occupants(coroutine: Any) -> Iterator[object]:
-    """Yield the coroutine of the task that is running on the event loop of a suspended `coroutine`, if there is one."""
-    if getattr(coroutine, "cr_frame", None) is None or coroutine.cr_running:
-        return
-    asyncio = sys.modules["asyncio"]
-    for loop in EVENT_LOOPS.all():
-        if loop.is_running() and (running := asyncio.current_task(loop)) is not None:
-            frames = (frame for task in asyncio.all_tasks(loop) for frame, _ in _awaited(task.get_coro()))
-            # A coroutine that could not start yet has no task.
-            if coroutine.cr_await is None or coroutine.cr_frame in frames:
-                yield running.get_coro()
-
-
-def _frames_of(thread: int, coroutine: object) -> _Frames:
-    threads, frames = sys._current_frames(), list(_awaited(coroutine))
-    if not frames:
-        frames = _calls(threads[thread]) if thread in threads else []
-    elif getattr(coroutine, "cr_running", False):
-        # The coroutine blocks its event loop, so its calls are on the stack of that loop's thread.
-        stacks = map(_calls, threads.values())
-        frames = next((stack for stack in stacks if frames[0][0] in dict(stack)), frames)
-    return frames
 
 
 def describe(error: BaseException) -> str:
@@ -91,21 +63,10 @@ def traceback_of(error: BaseException) -> str:
     return "".join(parts)
 
 
-def _format(frames: _Frames) -> str:
+def _format(frames: Frames) -> str:
     first = next((place for place, (frame, _) in enumerate(frames) if not is_internal(frame)), 0)
     entries = traceback.StackSummary.extract(iter(frames[first:]))
     for entry in entries:  # the log keeps a stack's line breaks, so a name must not contain any
         entry.filename = printable(entry.filename)
         entry.name = printable(entry.name)
     return "Stack (most recent call last):\n" + "".join(entries.format())
-
-
-def _calls(innermost: FrameType) -> _Frames:
-    # A frame that is running on another thread may be between two lines.
-    return [(frame, line or 0) for frame, line in traceback.walk_stack(innermost)][::-1]
-
-
-def _awaited(coroutine: object) -> Iterator[tuple[FrameType, int]]:
-    while (frame := getattr(coroutine, "cr_frame", None)) is not None:
-        yield frame, frame.f_lineno or 0
-        coroutine = getattr(coroutine, "cr_await", None)

@@ -23,6 +23,7 @@ from typing import Any
 from coord._logs.tracebacks import application_traceback
 from coord._platform import forks
 from coord._platform.forks import ForkGuard
+from coord._platform.frames import call_site
 from coord._platform.interrupts import Mutex, acquire_into, ignoring, interrupt_in
 from coord._text.strings import printable, printable_lines
 
@@ -101,7 +102,7 @@ class Log:
         # The logger's own check may wait for the global lock of `logging`, which this thread must never do.
         if level < logger.getEffectiveLevel() or level <= logger.manager.disable:
             return
-        file, line, function = _call_site()
+        file, line, function = call_site(2)
         raised = None if error is None else (type(error), error, trace or error.__traceback__)
         if args and message.startswith("%s: "):
             fields.setdefault("node", args[0])
@@ -112,14 +113,6 @@ class Log:
         if stack:
             vars(record).setdefault("stack", stack)  # the application's record factory may use that name
         _writer.take(logger, record, context)
-
-
-def _call_site() -> tuple[str, int, str]:
-    """Return the file, line and function that called a method of `Log`, or the placeholders of `logging`."""
-    with ignoring(AttributeError, ValueError):
-        caller = sys._getframe(3)
-        return caller.f_code.co_filename, caller.f_lineno, caller.f_code.co_name
-    return "(unknown file)", 0, "(unknown function)"
 
 
 def blocking_logger(name: str) -> logging.LoggerAdapter[logging.Logger]:

@@ -23,6 +23,7 @@ from typing import Any
 
 from coord._platform import forks
 from coord._platform.clock import clock
+from coord._platform.frames import is_executing
 from coord._platform.modules import imported
 from coord._process import stop_limits
 
@@ -137,6 +138,5 @@ def _is_idle_executor(thread: Any) -> bool | None:
             return not thread.pending_work_items
     with suppress(Exception):
         tasks = thread_pools._threads_queues[thread]
-        frame = sys._current_frames().get(thread.ident)
-        return frame is not None and frame.f_globals is vars(thread_pools) and tasks.empty()
+        return is_executing(thread.ident, thread_pools) and tasks.empty()
     return None

@@ -13,10 +13,10 @@ import sys
 from contextlib import suppress
 from typing import Any
 
+from coord._platform.instances import instances
 from coord._platform.modules import imported
 from coord._platform.platforms import program_name
 from coord._process import gunicorn, uwsgi
-from coord._process.instances import instances
 from coord._process.who_serves import Role
 
 _CELERY_POOLS = "billiard.pool", "celery.concurrency.asynpool"

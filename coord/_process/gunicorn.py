@@ -14,8 +14,8 @@ from contextlib import contextmanager, suppress
 from typing import Any, NamedTuple
 
 from coord._platform import forks
+from coord._platform.instances import instances
 from coord._process import boot_errors
-from coord._process.instances import instances
 
 _PRELOADING = "gunicorn's master has no workers yet"
 

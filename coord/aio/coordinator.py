@@ -22,7 +22,7 @@ from coord._extensions.transactions import three_phase
 from coord._features.callables import Name
 from coord._features.calls.local_view import LocalView
 from coord._features.calls.status import Member, Status
-from coord._features.locks import closing
+from coord._features.locks import during_stop, open_work
 from coord._features.locks.hold import Hold
 from coord._features.locks.options import LockOptions
 from coord._features.locks.several import Request
@@ -190,7 +190,7 @@ class Coordinator:
         another context manager, because the stop may otherwise cancel the task that calls `stop`.
         """
         started, timeout = clock(), in_seconds(timeout)
-        closing.exempt_enclosing(self._caller)
+        open_work.exempt_enclosing(self._caller)
         elections.skip_own_steps(self._bridge)
         before = Cancellations.of(this_task())
         stop = elections.on_behalf_of_cleanup(on_behalf_of_task(self.sync.stop))
@@ -247,7 +247,7 @@ class Coordinator:
 
         Without a timeout, a call that has to start the coordinator retries while the group is unavailable.
         """
-        waiter = closing.stop_waiter(self._caller)
+        waiter = during_stop.stop_waiter(self._caller)
         return await self._bridge.wait(partial(coordinators.wait_for_stop, self._caller, waiter, timeout))
 
     # -- transactions and registers

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import coord
-from coord._features.locks.lock import Hold
+from coord._features.locks.hold import Hold
 from support.waiting import MAX_WAIT
 
 

@@ -42,7 +42,8 @@ from coord._features.elections.leadership import encode
 from coord._features.elections.transfers.responder import CANNOT_CAMPAIGN, IS_STOPPING, Incumbent, answer_transfers
 from coord._features.locks.hold import Hold, release_to
 from coord._features.locks.hold_state import request_of, state_of
-from coord._features.locks.lock import Acquisition, Lock, gate_notice
+from coord._features.locks.lock import Acquisition, Lock
+from coord._features.locks.timeouts import gate_notice
 from coord._features.usage.arguments import check_name
 from coord._member.lease_file import LeaseFile
 from coord._platform.clock import clock

@@ -22,7 +22,8 @@ from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.calls.caller import Caller
 from coord._features.locks.hold import Hold
 from coord._features.locks.hold_state import state_of
-from coord._features.locks.lock import Lock, abandon, gate_notice
+from coord._features.locks.lock import Lock, abandon
+from coord._features.locks.timeouts import gate_notice
 from coord._features.running.enclosing import is_inside_work
 from coord._features.usage.arguments import FOREVER, timeout_seconds
 from coord._member.replica import Replica

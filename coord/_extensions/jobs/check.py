@@ -23,7 +23,7 @@ from coord._extensions.jobs.rules import answer_trigger
 from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.locks.hold import Hold
 from coord._features.locks.hold_state import state_of
-from coord._features.locks.lock import gate_notice, has_outage
+from coord._features.locks.timeouts import gate_notice, has_outage
 from coord._features.work import WorkCall
 from coord._logs.logs import Log
 from coord._process.server import recycling_postponed

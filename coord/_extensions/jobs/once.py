@@ -48,8 +48,9 @@ from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.callables import Decorated, Name
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.locks.app_transactions import check_job
+from coord._features.locks.delays import check_delay
 from coord._features.locks.hold_state import state_of
-from coord._features.locks.lock import Lock, check_delay, labelled, publishing
+from coord._features.locks.lock import Lock, labelled, publishing
 from coord._features.running.enclosing import full_timeouts, working_under
 from coord._features.running.recording import record_skip
 from coord._features.signatures import JobParameters, JobResult, P, T

@@ -11,7 +11,7 @@ from coord._extensions.jobs.invocation import JobInvocation
 from coord._extensions.jobs.records import RAN
 from coord._extensions.jobs.timer import TIMER
 from coord._features.calls.caller import Caller
-from coord._features.locks.lock import has_outage
+from coord._features.locks.timeouts import has_outage
 from coord._logs.logs import Log
 
 _log = Log("coord.jobs")

@@ -21,7 +21,7 @@ from coord._durations import time_left
 from coord._features.calls.caller import Caller
 from coord._features.calls.config_writes import outcome
 from coord._features.config.config_map import ConfigMap
-from coord._features.locks.closing import wait_for_update
+from coord._features.locks.during_stop import wait_for_update
 from coord._logs.logs import Log
 from coord._platform.statements import InterruptSafeCondition
 from coord.errors import CoordError, OutcomeUnknown

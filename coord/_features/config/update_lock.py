@@ -10,8 +10,9 @@ from coord._consensus.names import update_lock
 from coord._features.calls.caller import Caller
 from coord._features.calls.steps import Steps, WaitStep, run
 from coord._features.config.turns import STALL_SECONDS, Turn
-from coord._features.locks.lock import Acquisition, Lock, abandon, gate_notice, optional
+from coord._features.locks.lock import Acquisition, Lock, abandon, optional
 from coord._features.locks.lost_waits import guarded
+from coord._features.locks.timeouts import gate_notice
 from coord._features.running import lost_terms
 from coord._features.running.enclosing import call_for
 from coord._logs.logs import blocking_logger

@@ -17,7 +17,7 @@ from functools import partial
 from coord._client.stop_state import StopPhase
 from coord._concurrency.threads import Waitable, wake
 from coord._features.calls.caller import Caller
-from coord._features.locks.closing import wait_for_update
+from coord._features.locks.during_stop import wait_for_update
 from coord._features.running import lost_terms
 from coord._features.running.enclosing import RunningWork, WorkHold, enclosing_works, shortening_works
 from coord._features.running.recording import record_stopping_seen

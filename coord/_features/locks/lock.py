@@ -1,17 +1,15 @@
-"""`coordinator.lock(...)`: the lock handle, the decorator, and lock descriptions.
+"""`coordinator.lock(...)`: the lock handle, and the steps of an acquisition.
 
 Callers wait here with a single absolute deadline. `coord._client.lock_requests` tracks the requests, and
-`coord._consensus.machine` grants them.
+`coord._consensus.machine` grants them. The handle and `Acquisition` share a module, because both change the handle's
+state.
 """
 
 from __future__ import annotations
 
 import os
-import re
 import threading
 from collections.abc import Callable, Generator
-from contextlib import suppress
-from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
 from operator import methodcaller
@@ -21,108 +19,41 @@ from weakref import ref
 
 from coord._client.lock_request import GRANTED, NEW, REFUSED, WAITING, LockRequest
 from coord._client.stop_state import StopPhase
-from coord._client.view import HoldName, LockFacts
 from coord._concurrency.threads import copy_error
 from coord._consensus.machine import commands
-from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.names import ELECTION, LOCK_PREFIXES, NameKind, parse_lock
-from coord._consensus.wire.owner_names import shown
 from coord._durations import in_seconds
-from coord._features.callables import Decorated, Name
 from coord._features.calls.caller import Caller, HasCaller, caller_of
 from coord._features.calls.inline_caller import send_acquire
 from coord._features.calls.recall import facts_in_use
 from coord._features.calls.steps import ResponseWaiter, Steps, WaitStep, run
-from coord._features.locks import blocks, closing, reentry
+from coord._features.locks import blocks, description, during_stop, nesting, reentry
 from coord._features.locks.app_transactions import APP_TRANSACTIONS, AppTransactions
-from coord._features.locks.hold import Hold as Hold
-from coord._features.locks.hold import await_lease, check_granted, claim_entry, give_up, leave, why_not_held
+from coord._features.locks.delays import check_delay, lock_delay
+from coord._features.locks.description import LockInfo
+from coord._features.locks.hold import Hold, await_lease, check_granted, claim_entry, give_up, leave, why_not_held
 from coord._features.locks.hold_state import Phase, request_of, state_of
 from coord._features.locks.lost_waits import guarded
 from coord._features.locks.names import lock_name
-from coord._features.running.recording import record_loss, record_request, record_skip
-from coord._features.usage import guesses, misuse
+from coord._features.locks.nesting import NOT_REENTRANT, active_blocks
+from coord._features.locks.timeouts import not_granted
+from coord._features.running.recording import record_loss, record_request
+from coord._features.usage import misuse
 from coord._features.usage.arguments import FOREVER, check_name, check_number, check_ttl, timeout_seconds
 from coord._features.usage.reserved_names import warn_if_reserved
 from coord._platform.clock import clock
-from coord._platform.owners import is_on_event_loop
 from coord._platform.scopes import Scope, calling_frame
 from coord._platform.statements import attach, with_backstop
-from coord.errors import (
-    AlreadyHeld,
-    ConfigurationError,
-    LockLost,
-    LockTimeout,
-    NotHeld,
-    Unavailable,
-)
-from coord.options import Options
+from coord.errors import AlreadyHeld, ConfigurationError, LockLost, LockTimeout, NotHeld
 
 if TYPE_CHECKING:
     from coord._client.loop import Loop
 
 
-DELAY_SECONDS_MAX = 60.0
 #: How long a shared request waits before it checks whether it is waiting for its own caller.
 _NESTED_CHECK_SECONDS = 0.25
 
-#: Explains why a caller cannot acquire a lock that it already holds.
-NOT_REENTRANT = "Locks are not re-entrant unless every use passes reentrant=True"
-
 _thread_waiter = methodcaller("waiter")
-
-
-# ---------------------------------------------------------------------------------------------------------------------
-# Descriptions of a lock.
-
-
-@dataclass(slots=True, frozen=True)
-class Holder:
-    """A holder of a lock."""
-
-    #: The name of the member or client.
-    owner: str
-    session: int
-    shared: bool
-    #: The zero-based slot number. Always 0 if the lock has only one permit.
-    slot: int
-    token: int
-    #: Seconds since the lock was granted.
-    age: float
-
-
-@dataclass(slots=True, frozen=True)
-class WaiterInfo:
-    """A request that is waiting for a lock."""
-
-    #: The name of the member or client.
-    owner: str
-    session: int
-    shared: bool
-    priority: int
-    #: Seconds since the request was made.
-    age: float
-
-
-@dataclass(slots=True, frozen=True)
-class LockInfo:
-    """The state of a lock as seen by one member at one moment.
-
-    Ages and delays are measured in cluster time, the group's replicated clock, which may lag slightly on a follower.
-    """
-
-    name: str
-    #: The maximum number of concurrent holders, or 0 while the lock is unused.
-    permits: int
-    holders: tuple[Holder, ...]
-    #: The waiting requests, in the order in which they will be granted.
-    waiting: tuple[WaiterInfo, ...]
-    #: Seconds until the lock-delay after a lost hold ends; 0 if there is none.
-    delay: float
-    #: Why the handle that requested this description could not acquire the lock now, or "" if it could.
-    why: str
-    #: The ids of unfinished transactions that require the lock. It is not granted to another holder until they finish.
-    transactions: tuple[str, ...] = ()
 
 
 class Lock:
@@ -274,7 +205,7 @@ class Lock:
 
     def _acquire(self, acquisition: Acquisition) -> Hold | None:
         if acquisition.waits_forever and blocks.in_tasks and acquisition.owned is None:
-            self._check_event_loop()
+            nesting.check_event_loop(self, self._key)
         try:
             if acquisition.owned is not None:
                 acquisition.reenter(acquisition.owned)
@@ -299,7 +230,7 @@ class Lock:
         loop or, on a client, until a member responds. If another process caches the lock, the call recalls it, which
         takes up to a second.
         """
-        info = _describe(facts_in_use(self._caller, self.name), self)
+        info = self._describe()
         if self.shared:
             return any(not holder.shared for holder in info.holders)
         return len(info.holders) >= self.permits
@@ -309,7 +240,7 @@ class Lock:
 
         Blocks like `locked`. Raises Unavailable after `default_timeout`.
         """
-        return _describe(facts_in_use(self._caller, self.name), self)
+        return self._describe()
 
     def __enter__(self) -> Hold:
         caller = calling_frame()
@@ -375,6 +306,12 @@ class Lock:
 
     # -- internal
 
+    def _describe(self) -> LockInfo:
+        facts = facts_in_use(self._caller, self.name)
+        if self._hold is not None:
+            record_loss(state_of(self._hold).lost_at)
+        return description.describe(facts, self)
+
     def _new_hold(self, loop: Loop, notify: Callable[[Any], None], wait: bool) -> Hold:
         """Create the `Hold` for a new request, without sending the request."""
         return Hold(
@@ -417,7 +354,7 @@ class Lock:
         """Return the `Hold` of the enclosing `with` block on this handle. Outside a block, return the latest `Hold`."""
         if self._reentrant and (owned := reentry.of_owner(self._caller, self.name)) is not None:
             return owned.hold
-        block = blocks.innermost([block for block in self._active_blocks() if block.handle is self and block.hold])
+        block = blocks.innermost([block for block in active_blocks(self._key) if block.handle is self and block.hold])
         return self._hold if block is None else block.hold
 
     def _is_acquired(self) -> bool:
@@ -479,51 +416,19 @@ class Lock:
             state_of(hold).user = user
             return True
 
-    def _active_blocks(self) -> list[blocks.LockBlock]:
-        """Return the `with` blocks that are holding or waiting for this lock, and may depend on the calling thread."""
-        found = blocks.near_caller(self._key)
-        found = [block for block in found if block.hold is None or not state_of(block.hold).has_ended]
-        return found and [block for block in found if block.entry is None or block.entry.is_open]
-
     def _check_not_reentered(self) -> None:
         """Raise AlreadyHeld if the caller is inside a `with` block on this handle.
 
         If the lock admits several holders, one task may keep several blocks open at once in generators or `ExitStack`s.
         """
         exclusive = self.permits == 1 and not self.shared
-        for block in self._active_blocks():
+        for block in active_blocks(self._key):
             scope = block.scope
             if block.handle is self and (scope.is_current() if exclusive or scope.is_wrapped else scope.is_on_stack()):
                 raise self._busy(block.hold)
 
-    def _check_not_inside(self) -> None:
-        """Raise AlreadyHeld if waiting would deadlock on an open `with` block.
-
-        This happens when all permits are held by blocks that cannot exit while this thread waits.
-        """
-        holding = [block for block in self._active_blocks() if block.hold]
-        rivals = [block for block in holding if not (self.shared and _is_shared(block))]
-        if self.permits > 1:
-            check_not_nested(self)
-            # A producer may take permits through separate handles, and pass them to threads that release them.
-            rivals = [block for block in rivals if block.handle is self]
-        if rivals and sum(block.scope.needs_this_thread() for block in rivals) >= self.permits:
-            raise waits_for_itself(self.name)
-
     def _is_nested(self) -> bool:
-        """Return whether the lock is held by a block that cannot exit while this thread waits."""
-        return any(block.hold and block.scope.needs_this_thread() for block in self._active_blocks()) or any(
-            not state_of(hold).has_ended for hold in blocks.held_on_this_event_loop(self._key)
-        )
-
-    def _check_event_loop(self) -> None:
-        """Raise AlreadyHeld if waiting would deadlock, because tasks on this thread's event loop hold all permits."""
-        holds = [hold for hold in blocks.held_on_this_event_loop(self._key) if not state_of(hold).has_ended]
-        if sum(not (self.shared and hold.shared) for hold in holds) >= self.permits:
-            raise AlreadyHeld(
-                f"A task on this thread's event loop holds lock {self.name!r}, and cannot release it while this call "
-                "blocks the loop. Use coord.aio, or make the call on another thread."
-            )
+        return nesting.is_nested(self._key)
 
 
 class Acquisition:
@@ -570,7 +475,7 @@ class Acquisition:
             self._loop.check()
         if self._waits and self.waits_forever:
             if blocks.may_have_any(lock._key):
-                lock._check_not_inside()
+                nesting.check_not_inside(lock, lock._key)
         elif in_block:
             check_not_nested(lock)
 
@@ -679,7 +584,7 @@ class Acquisition:
         lock = self._lock
         while True:
             if loop.stop_state.phase is StopPhase.CLOSING:
-                closing.check_acquire(lock._caller, lock.name)
+                during_stop.check_acquire(lock._caller, lock.name)
             waiter = new_waiter(loop)
             hold = self.hold = lock._new_hold(loop, waiter.done, self._waits)
             if lock._reentrant or lock._transactions is not None:
@@ -707,7 +612,7 @@ class Acquisition:
         while self._lock.shared and self.waits_forever and is_nested and not request.notified:
             if (yield WaitStep(waiter, _NESTED_CHECK_SECONDS)) or not is_nested() or loop.clock() >= deadline:
                 break
-            yield partial(_check_not_behind_writer, self._lock, hold)
+            yield partial(nesting.check_not_behind_writer, self._lock._caller, self._lock.name, hold)
         if request.notified or (yield WaitStep(waiter, deadline - loop.clock())):
             return True
         longer = loop.local.requests.doubtful_until - loop.clock()
@@ -717,7 +622,7 @@ class Acquisition:
         """End the wait, and return whether the lock was granted. Raises an error unless the lock was merely busy."""
         caller = self._lock._caller
         if loop.stop_state.phase is StopPhase.CLOSING:
-            closing.check_acquire(caller, request.name)
+            during_stop.check_acquire(caller, request.name)
         if not is_answered and request.take_claim():
             if (refusal := loop.local.own.refusal) is not None:
                 raise copy_error(refusal)
@@ -753,121 +658,15 @@ class Acquisition:
 
 
 def check_not_nested(lock: Lock) -> None:
-    """Raise AlreadyHeld if a new block could start only after a block around the caller has ended.
-
-    This check applies with a timeout too, so it counts only the blocks that certainly enclose the caller. An exit stack
-    or a suspended generator may have been passed to another thread or task, which ends its block in time.
-    """
-    in_tasks = blocks.in_tasks.get(lock._key) if blocks.in_tasks else None
-    if not (in_tasks or blocks.may_have_any(lock._key)):
+    """Apply `nesting.check_enclosing`, unless the caller may enter the lock again."""
+    if not ((blocks.in_tasks and blocks.in_tasks.get(lock._key)) or blocks.may_have_any(lock._key)):
         return
-    if lock._reentrant and reentry.of_owner(lock._caller, lock.name) is not None:
-        return
-    of_task = [block for block in in_tasks.enclosing() if block.ends_in_this_task()] if in_tasks else []
-    count = sum(not (lock.shared and block.hold.shared) for block in of_task)
-    rivals = [block for block in lock._active_blocks() if block.hold and not (lock.shared and _is_shared(block))]
-    if count + len(rivals) >= lock.permits and count + sum(map(_encloses_caller, rivals)) >= lock.permits:
-        raise waits_for_itself(lock.name)
-
-
-def waits_for_itself(name: str) -> AlreadyHeld:
-    return AlreadyHeld(
-        f"The caller is inside a block that holds lock {name!r}, and would wait for itself. {NOT_REENTRANT}, and a "
-        "shared lock cannot be made exclusive. Leave the block first, or pass reentrant=True."
-    )
-
-
-def _encloses_caller(block: blocks.LockBlock) -> bool:
-    # A child task inherits the context of a `@contextmanager`'s block, which can end without that task.
-    scope = block.scope
-    return scope.is_current() if scope.is_wrapped_by_statement and not is_on_event_loop() else scope.is_on_stack()
-
-
-def _is_shared(block: blocks.LockBlock) -> bool:
-    """Return whether the application uses the block's hold as a shared lock."""
-    return bool(block.hold.shared or (block.entry is not None and block.entry.is_shared))
-
-
-def _check_not_behind_writer(lock: Lock, hold: Hold) -> None:
-    """Raise AlreadyHeld if a nested shared request is queued behind a writer, which waits for the outer block."""
-    request = request_of(hold)
-    with suppress(Unavailable):
-        queue = lock._caller.view.lock(lock.name).queue if request.state == WAITING else ()
-        if queue and not queue[0].shared and request.state == WAITING:
-            raise AlreadyHeld(
-                f"Cannot acquire shared lock {lock.name!r} again inside a block that holds it. An exclusive request "
-                "is waiting for that block, and this request is queued behind it. Shared locks are not re-entrant. "
-                "Acquire the lock only in the outer block."
-            )
+    if not lock._reentrant or reentry.of_owner(lock._caller, lock.name) is None:
+        nesting.check_enclosing(lock, lock._key)
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# The decorator, and sequencers.
-
-
-def locked(
-    caller: Caller, name: Name, *, timeout: float | timedelta | None = -1, on_busy: str = "wait", **options: Any
-) -> Callable[[Any], Any]:
-    """Implement `Coordinator.locked`."""
-    if on_busy not in ("wait", "skip", "raise"):
-        raise ConfigurationError(f'on_busy={on_busy!r} is invalid. Pass "wait", "skip" or "raise".')
-    timeout_seconds(timeout, 0.0)
-    # Checks the options now, and not at the first call.
-    checked = Lock(caller, "unnamed" if callable(name) else name, **options)
-    warn_if_reserved(caller, "lock", checked.name)
-
-    def decorate(*arguments: Any, **keywords: Any) -> Any:
-        fn = guesses.decorated_function(name, arguments, keywords)
-        decorated = Decorated(fn, "locked", ("hold",), name)
-        skipper = decorated.add_skipper("the lock of its `locked` decorator was busy") if on_busy == "skip" else None
-
-        def call(*arguments: Any, **keywords: Any) -> Any:
-            lock = for_application(Lock(caller, decorated.prepare(arguments, keywords), **options))
-            if on_busy != "skip":
-                check_not_nested(lock)
-            try:
-                hold = lock.acquire(blocking=on_busy == "wait" or timeout != -1, timeout=timeout)
-                if skipper is not None:
-                    skipper.record(has_passed=hold is not None)
-                if hold is None:
-                    if on_busy == "skip":
-                        record_skip(caller.loop)
-                        return None
-                    raise timed_out(lock, decorated.label)
-                with hold:
-                    return decorated.call(arguments, keywords, hold=hold)
-            except BaseException:
-                abandon(lock)
-                raise
-
-        return decorated.wrap(call)
-
-    return decorate
-
-
-_SEQUENCER = re.compile(
-    r"v1:([0-9a-f]{32}):([xs]):([1-9]\d{0,18}):([0-9a-f]{1,16}):([1-9]\d{0,18}):(.+)", re.DOTALL | re.ASCII
-)
-
-
-def check_sequencer(
-    caller: Caller, text: str, *, linearizable: bool = True, timeout: float | timedelta | None = None
-) -> bool:
-    """Implement `Coordinator.check_sequencer`."""
-    found = _SEQUENCER.fullmatch(text)
-    if found is None:
-        raise ValueError(f"{text!r} is not a sequencer. Pass the value of Hold.sequencer, which starts with 'v1:'.")
-    cluster, mode, token, session, request, name = found.groups()
-    timeout = caller.await_start(timeout)
-    caller.running_loop().check()
-    hold = HoldName(cluster, name, int(session, 16), int(request), int(token), mode == "s")
-    if not (is_valid := caller.view.is_held(hold, linearizable, timeout)):
-        record_loss()
-    return is_valid
-
-
-# ---------------------------------------------------------------------------------------------------------------------
-# Checks and small helpers, which elections use too.
+# The operations on a handle that only coord's own modules use.
 
 
 def for_application(lock: Lock) -> Lock:
@@ -937,16 +736,7 @@ def abandon(lock: Lock) -> None:
 
 def timed_out(lock: Lock, function: str = "") -> LockTimeout:
     """Return the error for a lock that was not granted in time. `function` names the function that was skipped."""
-    failure = f"lock {lock.name!r} was not granted in time" + (f", so {function} was not called" if function else "")
-    if notice := gate_notice(lock._caller):
-        return LockTimeout(f"{failure}. {notice}")
-    caller = lock._caller
-    if caller.is_deferred:
-        return LockTimeout(f"{failure}. {caller.still_starting()}")
-    if has_outage(caller) or (caller.has_started and not caller.view.is_ready()):
-        return LockTimeout(f"{failure}. The group is unavailable: {caller.view.why_no_answer()}")
-    remedy = "Run `coord lock ls` or call lock.describe() to see the current holder. If it is free, run `coord status`."
-    return LockTimeout(failure if function else f"{failure}. {remedy}")
+    return not_granted(lock._caller, lock.name, function)
 
 
 def timed_out_in_transaction(lock: Lock) -> LockTimeout:
@@ -957,21 +747,6 @@ def timed_out_in_transaction(lock: Lock) -> LockTimeout:
     )
 
 
-def has_outage(caller: Caller) -> bool:
-    """Return whether an outage of the running coordinator has been logged, and has not ended. Never blocks."""
-    loop = caller.loop_with_engine
-    return loop is not None and not caller.lifecycle.start_pending and loop.local.own.outage.has_started
-
-
-def gate_notice(caller: Caller) -> str:
-    """Return the group's reason for not granting locks yet. Never blocks.
-
-    Return "" if the group's latest reply gave no reason.
-    """
-    loop = caller.loop_with_engine
-    return "" if loop is None else loop.local.requests.gate.text(loop.clock())
-
-
 def _check_label(label: str) -> str:
     label = check_name(label, "metric_label", commands.LOCK_NAME_BYTES_MAX)
     if label.startswith(LOCK_PREFIXES) and parse_lock(label).kind is not NameKind.LOCK:
@@ -980,75 +755,3 @@ def _check_label(label: str) -> str:
             "prefix."
         )
     return label
-
-
-def check_delay(lock_delay: float | timedelta | None) -> float | None:
-    """Validate a lock-delay, and return it in seconds."""
-    if lock_delay is None:
-        return None
-    lock_delay = in_seconds(lock_delay, "lock_delay")
-    if (
-        not isinstance(lock_delay, int | float)
-        or isinstance(lock_delay, bool)
-        or not 0 <= lock_delay <= DELAY_SECONDS_MAX
-    ):
-        raise ConfigurationError(
-            f"lock_delay={lock_delay!r} is invalid. Pass a number of seconds from 0 to {DELAY_SECONDS_MAX:g}, or None "
-            "to use session_ttl."
-        )
-    return lock_delay
-
-
-def lock_delay(given: float | None, fenced: bool, loop: Loop, ttl: float | None = None) -> int:
-    """Return the lock-delay in nanoseconds, using the default if `given` is None."""
-    if given is None:
-        given = 0.0 if fenced else default_delay(loop.engine.options, ttl)
-    return int(given * NANOSECONDS)
-
-
-def default_delay(options: Options, ttl: float | None) -> float:
-    """Return the default lock-delay in seconds."""
-    return min(options.session_ttl, ttl or FOREVER, DELAY_SECONDS_MAX)
-
-
-def _describe(facts: LockFacts, lock: Lock) -> LockInfo:
-    if lock._hold is not None:
-        record_loss(state_of(lock._hold).lost_at)
-    now, permits = facts.time, facts.permits
-    holders = tuple(
-        Holder(shown(hold.owner), hold.session, hold.shared, hold.slot, hold.token, _seconds(now - hold.granted_at))
-        for hold in facts.holders
-    )
-    waiting = tuple(
-        WaiterInfo(shown(other.owner), other.session, other.shared, other.priority, _seconds(now - other.requested_at))
-        for other in facts.queue
-    )
-    taken = {holder.slot for holder in holders}
-    left = facts.delays_left(lock.shared)
-    delay = min(left.values(), default=0.0)
-    pinned = {slot: id for id, slot, shared in facts.pins if slot not in taken and not (shared and lock.shared)}
-    if not facts.ready:
-        why = "the group or its database has just started or recovered, and is not granting locks yet"
-    elif permits not in (0, lock.permits):
-        why = f"it is in use with permits={permits}, and this handle has permits={lock.permits}"
-    elif pinned and (lock.permits == 1 or len(taken | pinned.keys()) >= lock.permits):
-        why = f"reserved until transaction {min(pinned.values())} is finished"
-    else:
-        why = _why(lock, holders, waiting, left)
-    return LockInfo(lock.name, permits, holders, waiting, delay, why, tuple(sorted({pin[0] for pin in facts.pins})))
-
-
-def _why(lock: Lock, holders: tuple[Holder, ...], waiting: tuple[WaiterInfo, ...], left: dict[int, float]) -> str:
-    joins = lock.shared and holders and all(holder.shared for holder in holders)
-    if not joins and len(holders) >= lock.permits:
-        return "held by " + ", ".join(repr(holder.owner) for holder in holders)
-    if waiting:
-        return f"{len(waiting)} request(s) already waiting"
-    free = lock.permits - len(holders)
-    if not joins and len(left) >= free:
-        return f"in lock-delay for another {min(left.values()):.1f} s, because a holder was lost"
-    return ""
-
-
-def _seconds(nanoseconds: int) -> float:
-    return max(0.0, nanoseconds / NANOSECONDS)

@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 
 from coord._client.stop_state import StopPhase
 from coord._features.calls.caller import Caller, CallerVar
-from coord._features.locks import closing
+from coord._features.locks import closing, open_work
 from coord._features.stopping import reports
 from coord._lifecycle.lifecycle import Lifetimes
 from coord._platform.clock import clock
@@ -79,7 +79,7 @@ class Stoppable(Lifetimes):
         now = clock if (loop := caller.loop) is None else loop.clock
         started = now()
         if caller.has_started:
-            closing.exempt_enclosing(caller)  # another thread may be stopping the coordinator too
+            open_work.exempt_enclosing(caller)  # another thread may be stopping the coordinator too
         has_ended = advance([caller], StopPhase.CLOSING, timeout)
         if timeout is None:
             deadline = max(started + self.stop_seconds, now() + stop_limits.CLOSE_SECONDS)

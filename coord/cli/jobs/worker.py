@@ -20,7 +20,7 @@ from coord._backends.control.errors import FAILED, OK, USAGE, CommandError
 from coord._client.stop_state import StopPhase
 from coord._coordinator.coordinator import Coordinator
 from coord._features.calls.caller import caller_of
-from coord._features.locks.closing import exempt_enclosing
+from coord._features.locks.open_work import exempt_enclosing
 from coord._features.stopping import procedure
 from coord._logs import logs
 from coord._platform import forks, green_threads

@@ -11,7 +11,7 @@ import pytest
 
 from coord._client.stop_state import StopPhase, StopState
 from coord._features.calls.caller import Jobs
-from coord._features.locks import closing
+from coord._features.locks import closing, open_work
 from coord._features.stopping import procedure, reports
 from coord._process import exit_threads, stop_limits
 
@@ -80,7 +80,8 @@ def clock(monkeypatch):
     monkeypatch.setattr(procedure, "exit_started_at", {})
     monkeypatch.setattr(exit_threads, "_first_step_at", {})
     monkeypatch.setattr(closing, "await_blocks", lambda caller, end: set() if clock.wait(caller.block, end) else {"l"})
-    for name in ("exempt_enclosing", "await_calls", "signal_blocks"):
+    monkeypatch.setattr(open_work, "exempt_enclosing", lambda caller: None)
+    for name in ("await_calls", "signal_blocks"):
         monkeypatch.setattr(closing, name, lambda *arguments: None)
     monkeypatch.setattr(reports, "warn_about_blocks", lambda *arguments: None)
     return clock

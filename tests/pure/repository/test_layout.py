@@ -461,6 +461,47 @@ def test_no_module_creates_a_mutex_that_is_written_in_python() -> None:
     assert not [name for name, path in SOURCES.items() if raw.search(path.read_text("utf-8"))]
 
 
+#: The functions and attributes that reach a frame, or read it.
+FRAME_NAMES = re.compile(
+    r"_getframe\w*|_current_frames|currentframe|get(outer|inner)frames|inspect\.(stack|trace)|capture_call_graph|walk_tb"
+    r"|(walk|extract|format|print|get)_stack|(cr|gi|ag|tb)_frame|f_(back|code|generator|globals|lasti|lineno|locals)"
+)
+#: The modules above the platform layer that read frames, with the names that they use, and why. None of them walks the
+#: caller's stack.
+FRAME_READERS = {
+    "coord._logs.tracebacks": ({"tb_frame", "f_globals"}, "a formatted traceback omits coord's own frames"),
+    "coord._extensions.transactions.participants.driver_errors": (
+        {"walk_tb", "f_globals"},
+        "only its traceback shows that a built-in exception came from asyncpg",
+    ),
+    "coord._concurrency.event_loops": ({"get_stack"}, "an ended task keeps a stack only if it has failed"),
+    "coord.aio.schedule": ({"walk_tb", "f_code"}, "only its traceback shows that an exit came from a signal handler"),
+    "coord.aio.executors": ({"capture_call_graph", "f_code"}, "asyncio's call graph shows what another task awaits"),
+}
+
+
+def frame_names(source: ast.AST) -> set[str]:
+    """Return the uses of `FRAME_NAMES`, including the strings that `getattr` could take."""
+    used = set()
+    for node in ast.walk(source):
+        match node:
+            case ast.Attribute(attr=name):
+                used |= {name, dotted(node)}
+            case ast.ImportFrom(module=module, names=aliases):
+                used |= {name for alias in aliases for name in (alias.name, f"{module}.{alias.name}")}
+            case ast.Constant(value=str(name)):
+                used.add(name)
+    return set(filter(FRAME_NAMES.fullmatch, used))
+
+
+def test_only_the_platform_layer_walks_the_stack() -> None:
+    """Frames differ between interpreters and compilers, so other packages only pass them on."""
+    for line in ("sys._getframe(1)", "frame.f_back", "from inspect import stack", "getattr(coroutine, 'cr_frame')"):
+        assert frame_names(ast.parse(line))
+    found = {name: frame_names(tree(path)) for name, path in SOURCES.items() if not within(name, "coord._platform")}
+    assert offenders(found) == {name: names for name, (names, _) in FRAME_READERS.items()}
+
+
 def test_only_the_platform_layer_locks_files() -> None:
     found = [name for name, path in SOURCES.items() if re.search(r"\.(flock|lockf)\(", path.read_text("utf-8"))]
     assert found == ["coord._platform.posix_files"]

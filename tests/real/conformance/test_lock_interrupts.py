@@ -9,8 +9,8 @@ from functools import partial
 
 import pytest
 
+from coord._features.locks import delays, hold_state, nesting, timeouts
 from coord._features.locks import hold as hold_module
-from coord._features.locks import hold_state
 from coord._features.locks import lock as lock_module
 from real.conformance.holds import idle, take
 from support.waiting import MAX_WAIT, until
@@ -18,7 +18,14 @@ from support.waiting import MAX_WAIT, until
 # These tests are slow, and all clients run the same lines. Tasks are cancelled instead: see tests/real/aio.
 pytestmark = [pytest.mark.only_on("single", "process", "connect", "etcd", "postgres"), pytest.mark.not_on("aio")]
 
-_FILES = {lock_module.__file__, hold_module.__file__, hold_state.__file__}
+_FILES = {
+    lock_module.__file__,
+    hold_module.__file__,
+    hold_state.__file__,
+    delays.__file__,
+    nesting.__file__,
+    timeouts.__file__,
+}
 
 
 def _can_be_interrupted(frame):

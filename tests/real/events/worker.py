@@ -17,7 +17,7 @@ from contextlib import suppress
 from functools import partial
 
 import coord
-import coord._backends.host
+import coord._backends.host_member
 import coord.aio
 import coord.aio.bridge
 from coord._extensions.jobs import triggers
@@ -304,7 +304,7 @@ def raise_limits():
         (coord._concurrency.call_queues, "THREADS", 1000),
         (coord.aio.bridge, "THREADS", 1000),
         (decorators, "_FIRST_SECONDS", LONG),
-        (coord._backends.host, "_CLIENTS_SECONDS", LONG),
+        (coord._backends.host_member, "_CLIENTS_SECONDS", LONG),
         (triggers, "_ANNOUNCE_SECONDS", LONG),
         (triggers, "_START_SECONDS", LONG),
     ):

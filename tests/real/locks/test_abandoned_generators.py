@@ -10,7 +10,7 @@ import pytest
 import coord
 import coord.aio
 from coord._features.calls.caller import caller_of
-from coord._features.locks import closing
+from coord._features.locks import open_work
 from coord._process import stop_limits
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT
@@ -162,7 +162,7 @@ def test_the_short_wait_starts_when_the_task_has_ended(here, other, caplog, monk
             await asyncio.Event().wait()
         finally:
             await wait_for_signal(here)
-            waits = closing._AWAITED.get(caller).awaited_since
+            waits = open_work.AWAITED.get(caller).awaited_since
             for block in list(waits):
                 waits[block] -= MAX_WAIT  # the cleanup has taken that long
 

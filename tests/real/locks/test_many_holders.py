@@ -18,7 +18,13 @@ MANY = 100
 #: Any search of the other holders would add at least one trace event for each of them.
 TOLERANCE = (MANY - FEW) // 2
 #: The code that tracks blocks. The work of the event loop and of the request path depends on timing.
-MODULES = ("coord.aio.blocks", "coord.aio.lock", "coord._features.locks", "coord._platform.scopes")
+MODULES = (
+    "coord.aio.blocks",
+    "coord.aio.lock",
+    "coord._features.locks",
+    "coord._platform.async_scopes",
+    "coord._platform.scopes",
+)
 
 
 @pytest.fixture(params=["shared", "semaphore"])

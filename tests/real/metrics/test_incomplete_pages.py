@@ -11,7 +11,7 @@ import pytest
 from prometheus_client import CollectorRegistry, Gauge
 
 import coord
-from coord._backends import host
+from coord._backends import host_metrics
 from coord._logs.warn_once import WarnOnce
 from coord.metrics import collector, export, partial_page
 from support.ports import free_port
@@ -59,18 +59,18 @@ def test_only_another_long_running_worker_of_the_same_group_causes_a_warning(tmp
 
 @pytest.mark.parametrize("is_written", [False, True])
 def test_a_worker_warns_unless_the_member_writes_to_its_directory(tmp_path, monkeypatch, caplog, is_written):
-    def check(self):
-        original(self)
-        if not self._wake.is_set():
+    def check(wanted, path, wake):
+        original(wanted, path, wake)
+        if not wake.is_set():
             checked.set()
 
     checked = threading.Event()
-    original = host.Host._check_multiprocess_files
-    monkeypatch.setattr(host.Host, "_check_multiprocess_files", check)
+    original = host_metrics.check_multiprocess_files
+    monkeypatch.setattr(host_metrics, "check_multiprocess_files", check)
     if is_written:
         monkeypatch.setenv("PROMETHEUS_MULTIPROC_DIR", str(tmp_path))
         monkeypatch.setattr(collector, "is_multiprocess", lambda: True)
-    monkeypatch.setattr(host, "_MIRROR_SECONDS", int(MAX_WAIT) if is_written else 1)
+    monkeypatch.setattr(host_metrics, "_MIRROR_SECONDS", int(MAX_WAIT) if is_written else 1)
     settings = {"data_dir": tmp_path / "data", "mode": "thread", "registry": collector.Registry()}
     with coord.open(**settings):
         monkeypatch.setenv("PROMETHEUS_MULTIPROC_DIR", str(tmp_path))

@@ -18,9 +18,9 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 import coord
-from coord._backends import host as host_member
+from coord._backends import host_moves
 from coord._backends.helper import Helper, from_row, to_row
-from coord._backends.host import HostMember
+from coord._backends.host_member import HostMember
 from coord._backends.member_config import MemberConfig
 from coord._consensus.security.keys import Keys
 from coord._consensus.wire.client_messages import DRAIN
@@ -97,7 +97,7 @@ def computing() -> Iterator[None]:
 
 
 def test_the_member_moves_out_of_a_busy_process(opened: Opener, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(host_member, "_CHECK_SECONDS", 0.05)
+    monkeypatch.setattr(host_moves, "_CHECK_SECONDS", 0.05)
     monkeypatch.setattr(spawn, "why_noticeable", lambda: "")  # other tests may have left child processes
     one, other = opened("a"), opened("a")
     assert isinstance(one._backend._host.member, HostMember), "the member must start on a thread"
@@ -117,8 +117,8 @@ def test_the_member_moves_out_of_a_busy_process(opened: Opener, monkeypatch: pyt
 def test_register_writes_keep_their_outcomes_while_the_member_moves(opened, monkeypatch):
     is_busy = threading.Event()
     monkeypatch.setattr(gil.ContentionDetector, "is_contended", lambda detector: is_busy.is_set())
-    monkeypatch.setattr(host_member, "_CHECK_SECONDS", 0.01)
-    monkeypatch.setattr(host_member, "_MOVE_SECONDS", MAX_WAIT)
+    monkeypatch.setattr(host_moves, "_CHECK_SECONDS", 0.01)
+    monkeypatch.setattr("coord._backends.host._MOVE_SECONDS", MAX_WAIT)
     monkeypatch.setattr(spawn, "why_noticeable", lambda: "")
     one = opened("a")
     has_moved = threading.Event()
@@ -141,7 +141,7 @@ def test_register_writes_keep_their_outcomes_while_the_member_moves(opened, monk
 
 @pytest.mark.parametrize("mode", ["thread", pytest.param("process", marks=pytest.mark.slow)])
 def test_register_writes_keep_their_outcomes_while_the_owner_stops(opened, monkeypatch, mode):
-    monkeypatch.setattr("coord._backends.host._CLIENTS_SECONDS", MAX_WAIT)
+    monkeypatch.setattr("coord._backends.host_member._CLIENTS_SECONDS", MAX_WAIT)
     owner = opened("a", mode=mode)
     other = opened("a", mode="thread")
     counts = dict.fromkeys("abcd", 0)
@@ -170,7 +170,7 @@ def test_a_silent_worker_does_not_hold_up_the_owners_stop(opened, monkeypatch, h
 
     handle = QueryService.handle
     monkeypatch.setattr(QueryService, "handle", ignore_confirmation)
-    monkeypatch.setattr("coord._backends.host._CLIENTS_SECONDS", 10 * MAX_WAIT)
+    monkeypatch.setattr("coord._backends.host_member._CLIENTS_SECONDS", 10 * MAX_WAIT)
     owner = opened("a", mode="thread")
     other = opened("a", mode="thread")
     if has_written:
@@ -182,7 +182,7 @@ def test_a_silent_worker_does_not_hold_up_the_owners_stop(opened, monkeypatch, h
 
 
 def test_the_member_moves_only_after_a_running_command_has_ended(opened, monkeypatch, caplog):
-    monkeypatch.setattr(host_member, "_CHECK_SECONDS", 0.05)
+    monkeypatch.setattr(host_moves, "_CHECK_SECONDS", 0.05)
     monkeypatch.setattr(spawn, "why_noticeable", lambda: "")
     one = opened("a")
     host, data_dir = one._backend._host, one._backend.config.data_dir
@@ -203,7 +203,7 @@ def test_the_member_moves_only_after_a_running_command_has_ended(opened, monkeyp
 def test_the_member_stays_on_its_thread_if_no_helper_can_start(
     opened: Opener, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(host_member, "_CHECK_SECONDS", 0.05)
+    monkeypatch.setattr(host_moves, "_CHECK_SECONDS", 0.05)
     monkeypatch.setattr(spawn, "_interpreter", lambda: "/nowhere/python")
     monkeypatch.setattr(spawn, "why_noticeable", lambda: "")
     one = opened("a")
@@ -216,7 +216,7 @@ def test_the_member_stays_on_its_thread_if_no_helper_can_start(
 def test_an_unused_helper_exits(opened: Opener, monkeypatch: pytest.MonkeyPatch) -> None:
     """The data directory is lost while the member moves."""
     host = opened("a")._backend._host
-    helper = host._make_helper()
+    helper = host._mover.make_helper()
     helper.load(60.0)
     monkeypatch.setattr(host, "_check_directory_lost", lambda: True)
     host._try(helper)

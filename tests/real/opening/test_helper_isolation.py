@@ -24,7 +24,7 @@ import logging, os, signal, socket, sys, threading, time
 from pathlib import Path
 signal.alarm(100)
 import coord
-from coord._backends import host
+from coord._backends import host_moves
 place, log = Path(sys.argv[1]), []
 class Collect(logging.Handler):
     def emit(self, record):
@@ -41,7 +41,7 @@ def until(condition):
 def logged(text):
     return any(text in line for line in log)
 busy = threading.Event()
-host._CHECK_SECONDS, host.ContentionDetector.is_contended = 0.01, lambda self: busy.is_set()
+host_moves._CHECK_SECONDS, host_moves.ContentionDetector.is_contended = 0.01, lambda self: busy.is_set()
 def compute_until(condition):
     busy.set()
     until(condition)

@@ -6,7 +6,8 @@ import random
 
 import pytest
 
-from coord._backends.host import Host, HostSelector
+from coord._backends.host import Host
+from coord._backends.host_selector import HostSelector
 from coord._client.remote.member_selector import BACKOFF_MAX, WELCOME_TIMEOUT
 from support.waiting import MAX_WAIT
 

@@ -21,7 +21,8 @@ import pytest
 import coord
 from coord._backends import host as host_member
 from coord._backends.helper import Helper
-from coord._backends.host import ATTACH, HostMember, attach_address
+from coord._backends.host import ATTACH, attach_address
+from coord._backends.host_member import HostMember
 from coord._client.loop import Loop
 from coord._entry_points.opening import Opened
 from coord._platform.clock import clock

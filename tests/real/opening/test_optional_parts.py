@@ -8,7 +8,7 @@ import pytest
 from prometheus_client import CollectorRegistry, Gauge
 
 import coord
-from coord._backends import host, member, shared
+from coord._backends import host, host_member, member, shared
 from coord._backends.backup.rollback import RollbackDetector
 from coord._client import loop
 from coord._features.calls.caller import caller_of
@@ -126,7 +126,7 @@ def test_a_lazy_start_survives_a_name_conflict_in_the_registry(opened, caplog):
 
 
 def test_the_probes_do_not_need_the_publisher(opened, port, monkeypatch):
-    monkeypatch.setattr(host, "Publisher", fail)
+    monkeypatch.setattr(host_member, "Publisher", fail)
     monkeypatch.setattr(shared, "Publisher", fail)
     write_until(opened(lazy=True, mode="thread", metrics=port), lambda: get(port, "livez")[0] == 200)
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 import coord
-from coord._backends import host
+from coord._backends import host_selector
 from coord._backends.control import client
 from coord._backends.control.listener import address_in
 from coord._consensus.storage import holder
@@ -105,7 +105,7 @@ def test_workers_name_the_process(remedy, worker, directory, monkeypatch, caplog
 def test_a_waiting_worker_neither_polls_nor_dials(remedy, worker, directory, monkeypatch):
     # Without these two fallbacks, only an event can end the wait.
     monkeypatch.setattr(hangup, "_CHECK_SECONDS", 10 * MAX_WAIT)
-    monkeypatch.setattr(host, "_SILENT_REDIAL_SECONDS", 10 * MAX_WAIT)
+    monkeypatch.setattr(host_selector, "_SILENT_REDIAL_SECONDS", 10 * MAX_WAIT)
     monkeypatch.setattr("coord._client.remote.member_selector.WELCOME_TIMEOUT", 0.5)
     options = replace(STEADY, session_ttl=3.0)
     with coord.open(data_dir=directory, registry=None, mode="thread", options=options, timeout=MAX_WAIT) as here:

@@ -9,11 +9,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from coord._concurrency.threads import start_thread
-from coord._platform import forks, gil
+from coord._platform import forks, gil, instances
 from coord._platform.clock import clock
 from coord._platform.own_threads import new_thread
 from coord._platform.scopes import Scope
-from coord._process import instances
 from support.waiting import MAX_WAIT
 
 pytestmark = pytest.mark.quick

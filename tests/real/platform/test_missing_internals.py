@@ -162,7 +162,7 @@ def test_a_log_record_with_and_without_frames(monkeypatch, caplog):
     log.warning("with frames")
     without = SimpleNamespace(**vars(sys))
     del without._getframe
-    monkeypatch.setattr(logs, "sys", without)
+    monkeypatch.setattr("coord._platform.frames.sys", without)
     log.warning("without frames")
     until(lambda: "without frames" in caplog.text)
     files = [record.filename for record in caplog.records if record.name == "coord.frames"]

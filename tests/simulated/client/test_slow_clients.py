@@ -6,7 +6,7 @@ from contextlib import ExitStack
 import pytest
 
 import coord
-from coord._backends.host import HostSelector
+from coord._backends.host_selector import HostSelector
 from coord._client.remote.member_selector import MemberSelector
 from coord._client.remote.subscriptions import BEGINNING, KeyMirror
 from coord.testing.hardware import Hardware

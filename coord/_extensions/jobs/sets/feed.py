@@ -21,7 +21,8 @@ from coord._extensions.jobs.sets.definition import SKEW_SECONDS, SetDefinition
 from coord._features.config.followed import RETRY_SECONDS, Followed, value_of
 from coord._features.locks.hold import Hold
 from coord._features.locks.hold_state import request_of, state_of
-from coord._features.locks.lock import has_outage, new_request
+from coord._features.locks.lock import new_request
+from coord._features.locks.timeouts import has_outage
 from coord._logs.logs import Log
 from coord._records.job_items import job_at, timetable_path
 from coord._records.stored_values import number_in

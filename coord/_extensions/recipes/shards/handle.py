@@ -17,7 +17,7 @@ from coord._extensions.recipes.shards.ownership import Shard, ShardSettings
 from coord._extensions.recipes.shards.worker import Worker
 from coord._features.calls.caller import Caller, CallerVar, HasCaller, caller_of
 from coord._features.elections.stuck import check_stopping, warn_if_abort_is_late
-from coord._features.locks.lock import check_delay
+from coord._features.locks.delays import check_delay
 from coord._features.running.recording import record_loss
 from coord._features.usage import decorator_order, misuse
 from coord._features.usage.arguments import check_name, check_number

@@ -22,8 +22,8 @@ from coord._features.elections.stuck import OnStuck, StuckWork
 from coord._features.elections.term import State, Term
 from coord._features.elections.work_failures import record_failure
 from coord._features.elections.yielding import resumed_at_end
+from coord._features.locks.delays import lock_delay
 from coord._features.locks.hold_state import request_of, state_of
-from coord._features.locks.lock import lock_delay
 from coord._features.running.enclosing import working_under
 from coord._features.work import NotStarted
 from coord._logs.logs import Log

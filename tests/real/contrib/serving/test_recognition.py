@@ -10,8 +10,8 @@ from types import SimpleNamespace
 import pytest
 
 import coord
-from coord._platform import modules
-from coord._process import frameworks, gunicorn, instances, uwsgi
+from coord._platform import instances, modules
+from coord._process import frameworks, gunicorn, uwsgi
 from coord.contrib import _wsgi_start, wsgi
 from real.contrib.serving.declarations import declare, script
 from support.server import Server, run

@@ -8,7 +8,7 @@ from contextlib import AbstractContextManager, suppress
 from datetime import timedelta, tzinfo
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, NoReturn, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Literal, NoReturn, Self, Unpack, overload
 
 from coord._coordinator.backend import Backend
 from coord._coordinator.health import Health
@@ -60,9 +60,6 @@ from coord._platform import forks
 from coord._process import server
 from coord.errors import ClosedError, ConfigurationError
 from coord.options import Options
-
-T = TypeVar("T")
-CoordinatorT = TypeVar("CoordinatorT", bound="Coordinator")
 
 
 class Coordinator:
@@ -123,7 +120,7 @@ class Coordinator:
             raise ValueError(f"default_timeout={seconds!r} is invalid. Pass a non-negative number of seconds.")
         self._caller.default_timeout = seconds
 
-    def start(self: CoordinatorT, timeout: float | timedelta = 30.0) -> CoordinatorT:
+    def start(self, timeout: float | timedelta = 30.0) -> Self:
         """Start the background thread and return this coordinator. Raises Unavailable after `timeout` seconds.
 
         A `Node` opens its data directory, recovers its state and starts listening. It does not wait for other members.
@@ -165,7 +162,7 @@ class Coordinator:
         """
         backend_of(self).stop(None if timeout is None else bounded_timeout(timeout))
 
-    def __enter__(self: CoordinatorT) -> CoordinatorT:
+    def __enter__(self) -> Self:
         if self._caller.loop is None or self._caller.lifecycle.is_restartable:
             with server.scoped_start():
                 self.start()
@@ -268,7 +265,7 @@ class Coordinator:
             )
         return DistributedTransaction(self._caller, self.config, self.transactions, timeout)
 
-    def run_transaction(
+    def run_transaction[T](
         self, fn: Callable[[DistributedTransaction], T], attempts: int = 5, *, timeout: float | timedelta | None = None
     ) -> T:
         """Call `fn(tx)` inside a new transaction, commit the transaction, and return the function's result.

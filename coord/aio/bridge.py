@@ -9,7 +9,7 @@ from collections.abc import Callable, Hashable
 from concurrent.futures import Future
 from datetime import timedelta
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from coord._client.conditions import RESPONSE_SECONDS
 from coord._client.loop import Loop
@@ -32,8 +32,6 @@ from coord._platform.forks import WeakOrderedSet
 from coord._platform.own_threads import new_thread
 from coord.aio.callbacks import Callbacks, block_on, hook_thread
 from coord.errors import Unavailable, not_ready
-
-T = TypeVar("T")
 
 #: A call that has queued for longer than this many seconds has the delay deducted from its timeout.
 _QUEUED_SECONDS = 0.05
@@ -91,7 +89,7 @@ class Bridge:
         await self.await_start(None)
         return self.caller.running_loop()
 
-    def submit(self, function: Callable[[], T], kind: Hashable = None) -> Future[T]:
+    def submit[T](self, function: Callable[[], T], kind: Hashable = None) -> Future[T]:
         """Queue `function` behind the calls of its kind. Raises Unavailable if the process is at its thread limit."""
         self.callbacks.bind()
         call: Callable[[], T] = partial(call_in_scope, for_caller(function))
@@ -109,16 +107,18 @@ class Bridge:
         if loop is None or not loop.running:
             pool.clear()
 
-    async def call(self, function: Callable[..., T], /, *arguments: Any, **keywords: Any) -> T:
+    async def call[T](self, function: Callable[..., T], /, *arguments: Any, **keywords: Any) -> T:
         """Run a short blocking call. If the task is cancelled, a call that has already started continues."""
         call = partial(function, *arguments, **keywords)
         return await self._on_thread(call, kind_of_call(call), math.inf)
 
-    async def query(self, function: Callable[..., T], /, *arguments: Any) -> T:
+    async def query[T](self, function: Callable[..., T], /, *arguments: Any) -> T:
         """Like `request`, for a function that has no `timeout` parameter."""
         return await self.request(lambda timeout: function(*arguments), None, kind_of_call(function))
 
-    async def request(self, function: Callable[..., T], timeout: float | timedelta | None, kind: Hashable = None) -> T:
+    async def request[T](
+        self, function: Callable[..., T], timeout: float | timedelta | None, kind: Hashable = None
+    ) -> T:
         """Run `function(timeout=timeout)` on a thread. Waiting for the thread counts towards the timeout.
 
         kind: the `kind_of_call` of the function that `function` wraps, if any.
@@ -143,7 +143,7 @@ class Bridge:
 
         return await self._on_thread(run, kind, seconds)
 
-    async def _on_thread(self, function: Callable[[], T], kind: Hashable, seconds: float) -> T:
+    async def _on_thread[T](self, function: Callable[[], T], kind: Hashable, seconds: float) -> T:
         """Run `function` on the pool. Raises Unavailable if it gets no thread within `seconds`."""
         deadline = clock() + seconds
         while True:
@@ -165,7 +165,9 @@ class Bridge:
             if timer is not None:
                 timer.cancel()
 
-    async def update(self, update: Callable[..., T], fn: Callable[[Any], Any], timeout: float | timedelta | None) -> T:
+    async def update[T](
+        self, update: Callable[..., T], fn: Callable[[Any], Any], timeout: float | timedelta | None
+    ) -> T:
         """Run `update(fn, timeout=timeout)` on a pool thread. If `fn` is async, it runs on the current event loop."""
         check_callable(fn, "update")
         loop, context, abandoned = asyncio.get_running_loop(), contextvars.copy_context(), ReentrantEvent()
@@ -179,7 +181,7 @@ class Bridge:
         finally:
             abandoned.set()
 
-    def end_work(self, function: Callable[..., T], /, *arguments: Any) -> asyncio.Future[T]:
+    def end_work[T](self, function: Callable[..., T], /, *arguments: Any) -> asyncio.Future[T]:
         """Start a call such as `resign` or `stop`, which blocks until the hooks have returned.
 
         The call completes even if the task is cancelled or the event loop ends. A call made from a hook runs on that
@@ -189,7 +191,7 @@ class Bridge:
         exempt_this_callback()
         return outcome_of(spawn(partial(function, *arguments), hook_thread()))
 
-    async def wait(self, function: Callable[[], T], undo: Callable[[], object] | None = None) -> T:
+    async def wait[T](self, function: Callable[[], T], undo: Callable[[], object] | None = None) -> T:
         """Run a call that may block indefinitely on a dedicated thread. Cancelling the task interrupts the call.
 
         undo: reverts the effect of a call that changes its handle. It is called if the call succeeded even though the

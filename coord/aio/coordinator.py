@@ -8,7 +8,7 @@ from contextlib import AbstractAsyncContextManager
 from datetime import timedelta, tzinfo
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, NoReturn, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Literal, NoReturn, Unpack, overload
 
 from coord._concurrency.event_loops import Cancellations, outcome_of, this_task
 from coord._consensus.machine.values import Value
@@ -51,8 +51,6 @@ from coord.aio.several_locks import Locks
 from coord.aio.shards import Shards
 from coord.aio.transactions import DistributedTransaction, ThreePhaseTransaction, Transactions, wait_for_recovery
 from coord.options import Options
-
-T = TypeVar("T")
 
 _OWN_CANCELLATION = (
     "coord cancelled this task during its call of stop(), because the task was working under a lock or a leadership. "
@@ -148,7 +146,7 @@ class Coordinator:
     def session(self) -> Session:
         return self._session
 
-    async def call(self, function: Callable[..., T], *arguments: Any, **keywords: Any) -> T:
+    async def call[T](self, function: Callable[..., T], *arguments: Any, **keywords: Any) -> T:
         """Run a short blocking call, such as `hold.renew`, on one of the coordinator's threads, and return its result.
 
         Use it for `hold.renew`, `hold.downgrade`, `leadership.update_value` and `RegisterUnknown.resolve`. Instead of
@@ -271,7 +269,7 @@ class Coordinator:
             return ThreePhaseTransaction(self._bridge, sync)
         return DistributedTransaction(self._bridge, sync)
 
-    async def run_transaction(
+    async def run_transaction[T](
         self,
         fn: Callable[[DistributedTransaction], Awaitable[T]],
         attempts: int = 5,

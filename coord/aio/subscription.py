@@ -7,7 +7,7 @@ import os
 from collections.abc import Awaitable, Callable, Generator
 from concurrent.futures import Future
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, Self
 
 from coord._concurrency.event_loops import TaskWaiter, outcome_of, running_event_loop, schedule_on_loop
 from coord._concurrency.threads import copy_error
@@ -18,9 +18,6 @@ from coord.aio.bridge import Bridge
 from coord.errors import CoordError
 
 _log = Log("coord.config")
-
-
-SubscriptionT = TypeVar("SubscriptionT", bound="Subscription")
 
 
 class AsyncFeed[C: Closable]:
@@ -184,13 +181,13 @@ class Subscription:
         """Close the subscription and end every `async for` over it. Idempotent, and never blocks."""
         self._feed.close()
 
-    def __await__(self: SubscriptionT) -> Generator[Any, None, SubscriptionT]:
+    def __await__(self) -> Generator[Any, None, Self]:
         return self._await_or_close(self._await_open).__await__()
 
-    async def __aenter__(self: SubscriptionT) -> SubscriptionT:
+    async def __aenter__(self) -> Self:
         return await self._await_or_close(self._await_ready)
 
-    async def _await_or_close(self: SubscriptionT, wait: Callable[[], Awaitable[object]]) -> SubscriptionT:
+    async def _await_or_close(self, wait: Callable[[], Awaitable[object]]) -> Self:
         try:
             await wait()
         except BaseException:

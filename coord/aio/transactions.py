@@ -10,7 +10,7 @@ from contextlib import suppress
 from contextvars import copy_context
 from datetime import timedelta
 from functools import partial
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal, Self
 
 from coord._consensus.machine.values import Value
 from coord._extensions.transactions import registry, three_phase, transaction
@@ -23,9 +23,6 @@ from coord.aio.bridge import Bridge
 from coord.aio.changes import ConfigChanges
 from coord.aio.resources import RecoveryConnections, check_out, wait_on
 from coord.errors import ConfigurationError, HeuristicMixed, OutcomeUnknown
-
-T = TypeVar("T")
-Self = TypeVar("Self")
 
 _log = Log("coord.transactions")
 
@@ -48,7 +45,7 @@ class _OnThread[Sync: (transaction.DistributedTransaction, three_phase.ThreePhas
         """Roll back all changes, unless the transaction has already ended."""
         await self._step(self.sync.rollback)
 
-    async def __aenter__(self: Self) -> Self:
+    async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, *exception: Any) -> None:
@@ -69,7 +66,7 @@ class _OnThread[Sync: (transaction.DistributedTransaction, three_phase.ThreePhas
                 ) from error
             raise
 
-    async def _step(self, function: Callable[[], T]) -> T:
+    async def _step[T](self, function: Callable[[], T]) -> T:
         self._bridge.callbacks.bind()
         # In the task's context, which the hooks of a flush may read.
         future = asyncio.get_running_loop().run_in_executor(self._thread, copy_context().run, function)
@@ -96,7 +93,7 @@ class DistributedTransaction(_OnThread[transaction.DistributedTransaction]):
         """The revision at which the group recorded the commit decision, or None before the commit."""
         return self.sync.revision
 
-    async def enlist(self, resource: T, *, name: str, mode: Mode = None) -> T:
+    async def enlist[T](self, resource: T, *, name: str, mode: Mode = None) -> T:
         """Add `resource` to this distributed transaction, begin a local transaction on it, and return `resource`.
 
         In addition to synchronous resources, this accepts a psycopg `AsyncConnection`, an asyncpg connection, and a
@@ -118,7 +115,7 @@ class ThreePhaseTransaction(_OnThread[three_phase.ThreePhaseTransaction]):
     If the task is cancelled during the commit, it waits for the commit to finish, and the commit may succeed.
     """
 
-    async def enlist(self, resource: T, *, name: str) -> T:
+    async def enlist[T](self, resource: T, *, name: str) -> T:
         """Add a resource like `DistributedTransaction.enlist`. The resource must be registered and support prepare."""
         await self._enlist(resource, None, partial(self.sync.enlist, name=name))
         return resource

@@ -4,8 +4,6 @@ The times of tests come from tests/support/durations.py. Tests run in parallel, 
 times omit collection, and processes that the test did not reap.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections import Counter

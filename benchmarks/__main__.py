@@ -1,7 +1,5 @@
 """Run the same workloads on coord and on the other installed systems, in interleaved rounds."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """Measures the machine's disk sync and network round trip. No commit can be faster than their sum."""
 
-from __future__ import annotations
-
 import os
 import socket
 import threading

@@ -3,8 +3,6 @@
 Counts are stable on a noisy machine. The caller is a worker on a follower's host, and idle work is included.
 """
 
-from __future__ import annotations
-
 import argparse
 import multiprocessing
 import sys

@@ -1,7 +1,5 @@
 """Extends `coord.cli.diagnostics.load` with the operations, load model and JSON form that only the benchmarks use."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import math

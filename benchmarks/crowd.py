@@ -3,8 +3,6 @@
 Each caller makes one call at a time, with default settings. Without --address, another process runs the member.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import collections

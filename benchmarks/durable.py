@@ -5,8 +5,6 @@ receives the response. Writes are sequential, so at least two of the three membe
 interval. This does not check that the disk itself honors a sync, which would need a power-loss test.
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 import shutil

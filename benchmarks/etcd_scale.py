@@ -4,8 +4,6 @@ Each measurement has its own server, and clients that are spread over a few proc
 so that any revision of coord can be measured. Linux only.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import math

@@ -3,8 +3,6 @@
 It runs as a script, with the checkout to measure in PYTHONPATH, so it must use only the API that older revisions have.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -5,8 +5,6 @@ the row ran, but not the time of a database server. A row should not grow with t
 Compare a row with its siblings and its peer, and repeat a suspect before you profile it. Linux only.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

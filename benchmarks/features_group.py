@@ -1,7 +1,5 @@
 """The group in which one scenario of `benchmarks.features` runs, and the ways to measure it."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import multiprocessing

@@ -3,8 +3,6 @@
 To add a scenario, decorate a function with `@scenario(usual size)`. Its docstring describes the size `n`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sqlite3

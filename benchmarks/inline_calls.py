@@ -3,8 +3,6 @@
 Linux only.
 """
 
-from __future__ import annotations
-
 import math
 import statistics
 import threading

@@ -9,8 +9,6 @@ directory, sends its path, and removes the directory when the socket closes.
 This script runs without site packages, so it can import only the standard library.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

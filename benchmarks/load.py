@@ -4,8 +4,6 @@ For an embedded library, this process is also a member. For a system with server
 calls. The load patterns and the timing code are in `coord.cli.diagnostics.load` and `benchmarks.calls`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import json

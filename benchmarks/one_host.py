@@ -1,7 +1,5 @@
 """Compare the locks of four `coord.open` workers on one host with redis-py's lock and PostgreSQL's advisory lock."""
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import os

@@ -6,8 +6,6 @@ can differ by several percent for as long as they live. Therefore each pair of f
 the confidence intervals are computed over the pairs. Linux only.
 """
 
-from __future__ import annotations
-
 import argparse
 import math
 import os

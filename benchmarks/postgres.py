@@ -3,8 +3,6 @@
 Use a scratch database. Each measurement creates a group, and the lease row has the table coord_benchmark_leases.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import math

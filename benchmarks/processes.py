@@ -3,8 +3,6 @@
 Each child runs under a supervisor (`benchmarks.keeper`), so that no child outlives the benchmark driver.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

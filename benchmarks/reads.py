@@ -3,8 +3,6 @@
 Redis's client-side cache, which is opt-in, is not used.
 """
 
-from __future__ import annotations
-
 import argparse
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 The records are copies of a real one, under random keys. All options have their defaults. Linux only.
 """
 
-from __future__ import annotations
-
 import argparse
 import secrets
 import statistics

@@ -1,7 +1,5 @@
 """A worker of `benchmarks.records`. Its arguments are a data directory, or a database's URL and a group."""
 
-from __future__ import annotations
-
 import json
 import sys
 import uuid

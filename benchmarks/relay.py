@@ -4,8 +4,6 @@
 and delays each direction by SECONDS. It runs until it is killed. Unlike netem, it needs no privileges.
 """
 
-from __future__ import annotations
-
 import contextlib
 import select
 import socket

@@ -1,7 +1,5 @@
 """Collects the results of a benchmark run, and formats them as JSON, Markdown or SVG."""
 
-from __future__ import annotations
-
 import html
 import math
 import os

@@ -4,8 +4,6 @@ Four worker processes share one data directory, and the first also runs the memb
 defaults. Linux only. The exit code is 1 if an item ran twice or did not run.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

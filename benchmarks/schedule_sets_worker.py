@@ -1,7 +1,5 @@
 """One worker of `benchmarks.schedule_sets`. It answers the requests of a `JsonProcess`."""
 
-from __future__ import annotations
-
 import json
 import sys
 import time

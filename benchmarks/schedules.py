@@ -4,8 +4,6 @@ The workers are those of `tests/real/jobs/schedules`, so this needs the `test` e
 their defaults. Linux only. The exit code is 1 if a due time ran twice, runs overlapped, or a part failed.
 """
 
-from __future__ import annotations
-
 import argparse
 import math
 import os

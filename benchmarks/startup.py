@@ -3,8 +3,6 @@
 The bytecode is cached, and the member starts on a new data directory. Linux only.
 """
 
-from __future__ import annotations
-
 import argparse
 import statistics
 import sys

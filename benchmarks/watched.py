@@ -4,8 +4,6 @@ Each member of one group runs in an application process that serves its metrics.
 interleaved, so that other load on the machine affects both equally.
 """
 
-from __future__ import annotations
-
 import argparse
 import socket
 import statistics

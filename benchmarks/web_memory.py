@@ -4,8 +4,6 @@ Each server runs four workers twice: without coord, and with a leader hook, a lo
 is cached, and each worker makes a full garbage collection before it is measured. Linux only.
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 import signal

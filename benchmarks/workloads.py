@@ -1,7 +1,5 @@
 """The benchmark workloads. Each workload is a function that measures a running group of any system."""
 
-from __future__ import annotations
-
 import os
 import resource
 import signal

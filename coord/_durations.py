@@ -4,8 +4,6 @@ A call with several steps calls `deadline_after`, and gives each step the `time_
 the caller's whole wait.
 """
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import overload
 

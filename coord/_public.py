@@ -1,7 +1,5 @@
 """The public names that `import coord` exports."""
 
-from __future__ import annotations
-
 from coord._client.watches import Event, Watch
 from coord._consensus.security.keys import Keys
 from coord._coordinator.coordinator import Coordinator

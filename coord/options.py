@@ -10,8 +10,6 @@ options go last, because a pickle stores the values by position.
 
 # ruff: noqa: RUF009 (`_default` returns immutable values)
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, fields, replace
 from datetime import timedelta

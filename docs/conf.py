@@ -4,8 +4,6 @@ The source directory is the repository's root, so a relative link has the same t
 The build does not use the network.
 """
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 `tests/real/repository/test_generated_pages.py` fails if a page is out of date.
 """
 
-from __future__ import annotations
-
 import generate_api
 import generate_monitoring
 import generate_options

@@ -4,8 +4,6 @@ The text is read from the source files instead of through `inspect.signature`, s
 Python version.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 import sys

@@ -1,7 +1,5 @@
 """Generate the list of metrics and the table of alerts. `generate.py` writes the pages."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Generates the reference of the options from the fields of `coord.Options` and their comments."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 All processes that use the directory `shared` see the same map, and the map survives their restarts.
 """
 
-from __future__ import annotations
-
 import coord
 
 

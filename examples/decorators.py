@@ -3,8 +3,6 @@
 Threads make the concurrent calls here. The lock also excludes every other process that uses the directory `shared`.
 """
 
-from __future__ import annotations
-
 import threading
 
 import coord

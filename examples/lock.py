@@ -5,8 +5,6 @@ Each acquisition therefore gets a fencing token that is greater than all earlier
 token with each row, and rejects writes with a lower token.
 """
 
-from __future__ import annotations
-
 import sqlite3
 
 import coord

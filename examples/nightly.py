@@ -3,8 +3,6 @@
 The example starts three worker processes. The report is due every second, so that you do not have to wait.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -4,8 +4,6 @@ This process is `a`, and starts `b` and `c`. On one machine, a killed process is
 machine stays in the party until its session expires.
 """
 
-from __future__ import annotations
-
 import queue
 import subprocess
 import sys

@@ -4,8 +4,6 @@ The example uses a simulated group, so that it can pause the leader. That group 
 application, call `register` and `decide` on the result of `coord.from_env(data_dir="shared")`.
 """
 
-from __future__ import annotations
-
 import coord
 from coord.testing import Group
 

@@ -4,8 +4,6 @@ Each permit is a numbered slot with its own fencing tokens, so a slot can repres
 work. The workers here are threads. Other processes that use the directory `shared` compete for the same permits.
 """
 
-from __future__ import annotations
-
 import threading
 
 import coord

@@ -4,8 +4,6 @@ All processes run on this machine, so the items of the killed worker pass on imm
 the session timeout and the lock-delay.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

@@ -7,8 +7,6 @@ The example shows `coord.Node`, which makes each process a member, and deletes i
 a permanent data directory. Most applications should use `coord.from_env` instead, as `workers.py` does.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import tempfile

@@ -7,8 +7,6 @@ The test group below is private to this process. In an application, each process
 permanent data directory, because `coord.from_env` does not support three-phase commit.
 """
 
-from __future__ import annotations
-
 import sys
 from functools import partial
 

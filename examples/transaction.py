@@ -1,7 +1,5 @@
 """Update a SQLite row and a config map key atomically, even if the worker dies during the commit."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 import subprocess

@@ -3,8 +3,6 @@
 Enlist the connection outside `atomic()`. With ATOMIC_REQUESTS, decorate the view with `non_atomic_requests`.
 """
 
-from __future__ import annotations
-
 import django
 from django.conf import settings
 from django.db import connection, models, transaction

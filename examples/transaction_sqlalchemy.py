@@ -1,7 +1,5 @@
 """Use a SQLAlchemy Session in a transaction with the config map. Requires `pip install sqlalchemy`."""
 
-from __future__ import annotations
-
 from sqlalchemy import create_engine, select
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, sessionmaker
 

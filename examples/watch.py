@@ -3,8 +3,6 @@
 This process makes the changes itself. A watch also reports the changes of every other process in the group.
 """
 
-from __future__ import annotations
-
 import threading
 
 import coord

@@ -4,8 +4,6 @@ The first worker to lock the data directory runs the member, and the other worke
 worker, and another worker takes over. No data is lost, and a lock held by a surviving worker stays held.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -5,8 +5,6 @@ aggregates the events later. In its samples, the `name` label is an id from the 
 the id with the name.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection, Iterator, Sequence
 from itertools import chain, islice

@@ -4,8 +4,6 @@ This code runs only during a scrape. Nodes keep plain counters, and a scrape rea
 loops, so `/metrics` responds even while a loop is stuck.
 """
 
-from __future__ import annotations
-
 import threading
 import weakref
 from collections import defaultdict

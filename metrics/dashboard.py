@@ -3,8 +3,6 @@
 The panels are plain data, from which `render` builds the JSON. `tests/real/metrics` evaluates every query.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 from typing import Any, NamedTuple

@@ -3,8 +3,6 @@
 It lets `registry` default to the global registry without importing prometheus_client.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 __all__ = ["GLOBAL_REGISTRY", "Registry", "Unset"]

@@ -9,8 +9,6 @@ by a large increase.
 They are not memory-mapped, because a full or stalled disk would then kill or freeze the whole application.
 """
 
-from __future__ import annotations
-
 import errno
 import itertools
 import os

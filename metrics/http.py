@@ -14,8 +14,6 @@ A failed check returns 503 with the reason. Mount the endpoints as an app in an 
 the node start a small built-in server with `coord.Node(..., metrics=9464)`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import ipaddress

@@ -1,7 +1,5 @@
 """Metrics for a single-process node, which is a `coord.Node` or a client from `coord.connect`."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable

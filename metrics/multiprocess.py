@@ -6,8 +6,6 @@ on a separate thread, because the disk may stall. With `coord.open`, the process
 writes the metrics of all workers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 

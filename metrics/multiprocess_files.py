@@ -11,8 +11,6 @@ machine, reuse their counter files. Counters expire only if the node's name ends
 change to it only makes the writes fail.
 """
 
-from __future__ import annotations
-
 import fnmatch
 import glob
 import hashlib

@@ -4,8 +4,6 @@ All processes of a node share one table. Counts refer to an entry by its id, so 
 again starts from zero in all of them.
 """
 
-from __future__ import annotations
-
 import fnmatch
 import math
 import random

@@ -3,8 +3,6 @@
 This module does not import prometheus_client, which reads its settings on import.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Awaitable, Callable, Iterable, Mapping, MutableMapping
 from functools import cache

@@ -5,8 +5,6 @@ the sums of users who scrape each process. The workers find each other by lock f
 needs no request to the group.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 

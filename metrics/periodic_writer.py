@@ -1,7 +1,5 @@
 """The thread that copies metrics to files at a fixed interval, so that a stalled disk delays nothing else."""
 
-from __future__ import annotations
-
 import os
 from abc import ABC, abstractmethod
 

@@ -5,8 +5,6 @@ therefore reduce the targets of a node to one series before they add or match an
 because each installation has its own target labels.
 """
 
-from __future__ import annotations
-
 #: How far before a window `increase` searches for a counter's previous value, in case scrapes were interrupted.
 _MAX_SCRAPE_GAP = "1h"
 #: The kinds of `coord_problem` that are deliberate or usually need no action. The metric has no label for the severity.

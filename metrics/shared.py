@@ -10,8 +10,6 @@ member's loop and network metrics may therefore be stale for one interval after 
 40 s, counts can be stale by up to a tenth of it.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import sys

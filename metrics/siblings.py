@@ -5,8 +5,6 @@ no data directory, so their metrics files (`coord.metrics.files`) are in a tempo
 port. Unlike the workers of a data directory, each sibling is a node of its own, and its counts end with it.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import socket

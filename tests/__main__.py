@@ -3,8 +3,6 @@
 ``python tests NAME --help`` lists a command's options.
 """
 
-from __future__ import annotations
-
 import runpy
 import sys
 

@@ -3,8 +3,6 @@
 Applications share the namespace of site-packages, so the wheel must install only `coord`.
 """
 
-from __future__ import annotations
-
 import sys
 import zipfile
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Shared test setup: plugins, the `--rewrite` option, Hypothesis profiles, and the ban on I/O outside `tests/real`."""
 
-from __future__ import annotations
-
 import gc
 import os
 import shutil

@@ -3,8 +3,6 @@
 `look_up` may block on DNS. Code that must not block should use `coord._concurrency.dns.Lookup`.
 """
 
-from __future__ import annotations
-
 import errno
 import ipaddress
 import os

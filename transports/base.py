@@ -5,8 +5,6 @@ opaque bytes, which `coord._consensus.wire.peer_codec` and higher layers validat
 authenticates the process at the other end of each connection, and drops frames that claim to come from another process.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import NamedTuple, Protocol
 

@@ -2,8 +2,6 @@
 one context, because there may be hundreds of clients.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 

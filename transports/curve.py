@@ -5,8 +5,6 @@ keys. CURVE alone admits any process that knows the server's public key, so the 
 trusted keys. libzmq consults the handler for each connection, and the handler responds on the loop thread.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Protocol

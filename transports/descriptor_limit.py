@@ -4,8 +4,6 @@ libzmq aborts the process if it runs out of descriptors while creating a context
 connection on a Unix socket, so coord checks first.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import math

@@ -5,8 +5,6 @@ nothing is queued for a disconnected peer, and the death of a peer's process is 
 libzmq's two threads, because a process may have hundreds of clients.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

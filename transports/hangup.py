@@ -4,8 +4,6 @@ The kernel ends a connection when its listener closes, even if the connection wa
 therefore reports the exit of a process that is paused or still starting, also in another container.
 """
 
-from __future__ import annotations
-
 import math
 import socket
 import sys

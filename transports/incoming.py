@@ -10,8 +10,6 @@ connections must also leave enough file descriptors for the rest of the process.
 oldest is shut down.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import mmap

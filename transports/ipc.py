@@ -1,7 +1,5 @@
 """Local sockets: Unix sockets, or port files on Windows. A lock keeps two processes from listening on one path."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -1,7 +1,5 @@
 """Manages the outgoing connection to one peer, and detects when the peer's process has died."""
 
-from __future__ import annotations
-
 import math
 import os
 import struct

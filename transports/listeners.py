@@ -4,8 +4,6 @@ These are the `bind` address, the `attach` address, and an additional socket for
 
 Socket files can disappear while a member runs, because tmp cleaners delete them. `Listeners.rebind` recreates them."""
 
-from __future__ import annotations
-
 import errno
 import math
 import socket

@@ -5,8 +5,6 @@ other faults, in virtual time. `MemoryNetwork` reads no clock, and `MemoryTransp
 module must use no sockets, and no source of randomness other than the seed.
 """
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import random

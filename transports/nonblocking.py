@@ -7,8 +7,6 @@ while holding the GIL. If ctypes or the library is unavailable, the standard cal
 Never add a call that may block, because it would stall all threads.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import struct

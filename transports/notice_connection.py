@@ -1,7 +1,5 @@
 """A worker's direct connection for notices about changed keys. The background thread never reads it."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable
 

@@ -12,8 +12,6 @@ Any other result is inconclusive, as is silence while this thread was itself del
 descriptors sends no greeting and appears paused, so the result is only a hint.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ It uses epoll, or else `new_poll`, on file descriptors, including those of libzm
 the next sleep.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import select

@@ -5,8 +5,6 @@ the file, each listener has a new key, and both ends of a connection prove that 
 ZeroMQ, and through `authenticate` for a plain socket. The listener locks the file, so an unlocked file is stale.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

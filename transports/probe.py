@@ -5,8 +5,6 @@ descriptor). A refusal is therefore indistinguishable from a timeout. A plain `c
 unambiguous result.
 """
 
-from __future__ import annotations
-
 import errno
 import socket
 import sys

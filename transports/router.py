@@ -4,8 +4,6 @@ One libzmq weakness remains. Tiny frames can arrive faster than they can be disc
 Any process that can connect can exploit this, so without keys, only loopback and ipc addresses may be bound by default.
 """
 
-from __future__ import annotations
-
 import math
 import socket
 from collections.abc import Callable

@@ -5,8 +5,6 @@ everything that is stored under that id, and receive the replies. A route theref
 libzmq attaches to each frame, which a peer cannot choose.
 """
 
-from __future__ import annotations
-
 import struct
 
 import zmq

@@ -1,7 +1,5 @@
 """Chooses where to create a member's Unix sockets: in its data directory if possible, or in a per-user directory."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import hashlib

@@ -1,7 +1,5 @@
 """Serves a member's workers through a port file, on a system without Unix sockets."""
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Callable

@@ -8,8 +8,6 @@ Clients do not listen, so replies go back over the client's connection while it 
 is rejected in the same way. A member's DEALER receives nothing but such rejections, which are not urgent.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 import os

@@ -5,8 +5,6 @@ identified by their kinds and numbers: the kernel always assigns the lowest free
 the same moment, or the system is not Linux, they stay open in children. They hold no lock, port or connection.
 """
 
-from __future__ import annotations
-
 import io
 import os
 from collections.abc import Iterator

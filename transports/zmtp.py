@@ -5,8 +5,6 @@ member accepts the connections of its workers itself. To a worker's DEALER, this
 heartbeats but sends none, because the kernel reports the end of a Unix socket's peer.
 """
 
-from __future__ import annotations
-
 import socket
 
 from coord.transports.base import Arrival

@@ -4,8 +4,6 @@
 processes.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import sys

@@ -1,7 +1,5 @@
 """Benchmark adapter for coord, which runs in the processes of its callers."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

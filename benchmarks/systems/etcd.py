@@ -4,8 +4,6 @@ The client encodes the few messages that it needs by hand. The published Python 
 protobuf version or use the slower JSON gateway, which would put etcd at a disadvantage.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib.util
 import queue

@@ -1,7 +1,5 @@
 """Benchmark adapter for PostgreSQL's advisory locks, with psycopg. They are kept in memory, and have no token."""
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Benchmark adapters for PySyncObj: one with default settings, and one tuned for fast, journaled writes."""
 
-from __future__ import annotations
-
 import importlib.util
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Benchmark adapter for Redis, with redis-py. A single server, without replicas, syncs its log before it responds."""
 
-from __future__ import annotations
-
 import contextlib
 import importlib.util
 import shutil

@@ -1,7 +1,5 @@
 """Benchmark adapter for ZooKeeper, with Debian's server package and the kazoo client."""
 
-from __future__ import annotations
-
 import contextlib
 import importlib.util
 import shutil

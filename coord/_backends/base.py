@@ -1,7 +1,5 @@
 """The part of a backend that members and clients share."""
 
-from __future__ import annotations
-
 import weakref
 from functools import partial
 

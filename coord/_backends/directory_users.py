@@ -6,8 +6,6 @@ none, so their member's file covers them. A process whose variables replace the 
 Processes of other users and containers do not see these files.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import threading

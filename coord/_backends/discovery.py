@@ -1,7 +1,5 @@
 """Determines the default name and addresses of a member that uses DNS seeds."""
 
-from __future__ import annotations
-
 import ipaddress
 import os
 import socket

@@ -6,8 +6,6 @@ Until DNS lists a new host, its member advertises the source address that would 
 not resolve at all, a Linux machine with exactly one address, besides loopback and link-local ones, advertises that.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import os
 import re

@@ -5,8 +5,6 @@ declines the host's workers and refers them to the members. When the host's last
 group.
 """
 
-from __future__ import annotations
-
 import random
 import time
 

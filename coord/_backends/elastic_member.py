@@ -1,7 +1,5 @@
 """Host-level behaviour of an elastic group's member: declining clients, handling removal, and leaving the group."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """Checks that the etcd or PostgreSQL backend can be imported. Each is loaded lazily, and needs an optional package."""
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager, suppress
 from importlib.util import module_from_spec
 

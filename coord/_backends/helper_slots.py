@@ -8,8 +8,6 @@ the waiting workers can sleep until it has finished.
 Slots only save work. The data directory's lock alone decides which process runs the member.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import socket

@@ -1,7 +1,5 @@
 """The member that serves all processes on its machine. `coord._backends.host` decides which process runs it."""
 
-from __future__ import annotations
-
 import os
 import random
 from collections.abc import Callable

@@ -4,8 +4,6 @@ Each check blocks for several seconds, or until `wake` is set. `wanted` is the m
 in the data directory `path`.
 """
 
-from __future__ import annotations
-
 from coord._backends.host_member import HostMember
 from coord._concurrency.threads import ReentrantEvent
 from coord._consensus.storage.holder import recorded_pid

@@ -1,7 +1,5 @@
 """Decides when a host's member moves from a thread to a helper process, because the application is CPU-bound."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from coord._backends.helper import Helper

@@ -1,7 +1,5 @@
 """Connects the client of a `coord.open` process to its machine's member, and reports that connection to the `Host`."""
 
-from __future__ import annotations
-
 import random
 
 from coord._backends.host import Host

@@ -5,8 +5,6 @@ process holds a lock file there while it serves, and removes the file when it st
 counts all unlocked files as one kill, because the workers of a container die together.
 """
 
-from __future__ import annotations
-
 import os
 import random
 from itertools import chain

@@ -1,7 +1,5 @@
 """Validates a member's settings. Invalid settings are rejected, and questionable settings are logged."""
 
-from __future__ import annotations
-
 import ipaddress
 import os
 import socket

@@ -4,8 +4,6 @@ Any thread may read, even while the loop is stuck, because reading only copies t
 values in one reading may therefore come from slightly different times.
 """
 
-from __future__ import annotations
-
 import math
 import weakref
 from collections.abc import Callable, Sequence

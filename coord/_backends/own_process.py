@@ -1,7 +1,5 @@
 """Makes this process recognizable to others on its machine, for as long as a loop runs."""
 
-from __future__ import annotations
-
 import random
 
 from coord._client.loop import Loop

@@ -4,8 +4,6 @@ Each process holds a shared lock on one file until it begins to stop, and checks
 if several processes stop together, at least one finds none. The kernel releases the lock of a process that is killed.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterator

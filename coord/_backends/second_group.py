@@ -6,8 +6,6 @@ The checks belong to the start of a coordinator. An import must succeed, because
 application, and so must a takeover of the member, because the workers are already running by then.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Mapping
 from pathlib import Path

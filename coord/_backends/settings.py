@@ -3,8 +3,6 @@
 Flags override variables, which override the TOML file, which overrides the arguments of `from_env`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The backend of `coord.open`. Each process is a client, and all processes on a host share one member."""
 
-from __future__ import annotations
-
 import os
 import random
 from collections.abc import Callable, Sequence

@@ -7,8 +7,6 @@ A record applies only while the directory is as the failed start left it. Every 
 record also expires after a start that did not delete it, such as that of an earlier release.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """The shared part of the backends for a group that is stored in etcd or PostgreSQL."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from enum import Enum, auto
 

@@ -1,7 +1,5 @@
 """Recognizes the address of an external store, which takes the place of a group's members."""
 
-from __future__ import annotations
-
 import re
 from typing import Literal
 

@@ -3,8 +3,6 @@
 Each deployment is replaced by a group of one machine, in the directory of `coord._process.suite_run`.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from contextlib import suppress

@@ -5,8 +5,6 @@ time. Only a round trip does: if a request was sent at time `t` on this process'
 index, then a copy that has reached that index includes every write that was committed before `t`.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 

@@ -4,8 +4,6 @@ Each engine handles its own messages and timers: `coord._member.replica`, `coord
 `coord._backends.etcd.engine`.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol

@@ -1,7 +1,5 @@
 """Requests from other threads to the loop thread: calls (`Loop.call`) and conditions (`Loop.when`)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Interfaces that give the session and its lock requests access to the member or client."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 

@@ -4,8 +4,6 @@ The loop thread writes them, and metrics and logs read them. Reading takes no lo
 works even while the loop is stuck. This module must not use a clock, or a metrics or logging library.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Mapping

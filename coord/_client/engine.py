@@ -1,7 +1,5 @@
 """Defines `Engine`, the interface of a member or client. `coord._client.loop` drives it on the background thread."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence, Sized
 from typing import Protocol
 

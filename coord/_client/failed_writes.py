@@ -3,8 +3,6 @@
 A conflict, an oversized value and a denied permission are answers, so they do not count.
 """
 
-from __future__ import annotations
-
 #: Fewer failures, or a shorter series, can result from an election or from a caller's short timeout.
 _FAILURES_MIN = 3
 _SPAN_SECONDS = 5.0

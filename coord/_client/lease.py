@@ -9,8 +9,6 @@ code has run. A clock cannot detect that a virtual machine was suspended without
 protect against that.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from coord.options import Options

@@ -4,8 +4,6 @@ A caller borrows and returns a cached hold on its own thread. Only the loop's th
 used, because a signal handler may interrupt a caller on any line. The threads agree through `CachedHold.slot` instead.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from dataclasses import dataclass, field

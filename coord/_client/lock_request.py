@@ -1,7 +1,5 @@
 """The state of one acquire call. `coord._client.lock_requests` changes it as the group responds."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Any, Final, Literal

@@ -1,7 +1,5 @@
 """The messages that redirect callers from a closed group to its new address."""
 
-from __future__ import annotations
-
 from coord.errors import Moved
 
 _REMEDY = "Use that address, with its credentials, for example in COORD_ENDPOINTS."

@@ -1,7 +1,5 @@
 """Recognizes a past outage of a Raft group, and logs a current one: its start, each new cause, and its end."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Finds the watches or caches whose prefix matches a key. Registering more of them does not slow down a lookup."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from coord._client.proposals import Proposal

@@ -5,8 +5,6 @@ applies the first committed copy, whichever leader appended that copy. Resending
 therefore safe, and the reply needs no separate message.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import deque
 from collections.abc import Callable

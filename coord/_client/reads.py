@@ -4,8 +4,6 @@ All reads that arrive in one loop iteration share one ReadIndex request, which `
 answers.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any

@@ -5,8 +5,6 @@ or becomes the shared thread. This code therefore never runs on a caller's threa
 interrupt it.
 """
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import math

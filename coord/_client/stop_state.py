@@ -1,7 +1,5 @@
 """The phase of one coordinator's stop. `coord._features.stopping.procedure` takes the steps."""
 
-from __future__ import annotations
-
 from enum import IntEnum, auto
 
 from coord._concurrency.threads import ReentrantEvent

@@ -8,8 +8,6 @@ would leave no time for cleanup. A shorter `session_grace` is not a substitute, 
 session releases locks whose synchronous work is still running.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 

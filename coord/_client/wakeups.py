@@ -1,7 +1,5 @@
 """Lets a loop sleep and wake without a transport, in a group that is stored in etcd or PostgreSQL."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from typing import Any
 

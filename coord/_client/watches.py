@@ -5,8 +5,6 @@ watch keeps one event per key, and any other watch keeps a fixed number of event
 watch falls too far behind, it gets `Compacted`. Events are never skipped silently.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Iterator

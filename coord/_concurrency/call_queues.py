@@ -1,7 +1,5 @@
 """Limits the threads of a burst of calls, without making a call wait for unrelated ones."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections import deque

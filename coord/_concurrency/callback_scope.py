@@ -5,8 +5,6 @@ after a request. Its plugin installs a scope that releases them after each callb
 coordinators of the process, so the scope is too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 

@@ -1,7 +1,5 @@
 """Runs DNS lookups in the background, because an unresponsive name server blocks a lookup for minutes."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Lets other threads and sockets wake or cancel a task on an asyncio event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import weakref

@@ -1,7 +1,5 @@
 """Events that report when a caller finds them set, and flags that create such an event only on demand."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """A pool of threads in which no call waits for another."""
 
-from __future__ import annotations
-
 import os
 from collections import deque
 from collections.abc import Callable

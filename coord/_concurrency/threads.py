@@ -1,7 +1,5 @@
 """Thread synchronization primitives: waiters, events, futures, and a dispatcher thread for callbacks."""
 
-from __future__ import annotations
-
 import copy
 import heapq
 import math

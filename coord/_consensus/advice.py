@@ -4,8 +4,6 @@ A remedy for one kind fails in another. A group's only member would wait forever
 `coord member replace`, and an elastic group changes its members itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from enum import Enum, auto
 

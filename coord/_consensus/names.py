@@ -12,8 +12,6 @@
 The names must be the same in all releases, or their processes would not exclude each other.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 from hashlib import sha256
 from typing import NamedTuple

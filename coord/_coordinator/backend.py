@@ -3,8 +3,6 @@
 `coord._backends` implements the backends.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from coord._coordinator.health import Health

@@ -1,7 +1,5 @@
 """The coordinator: the user's handle on a group, and the factory for all other handles."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, suppress

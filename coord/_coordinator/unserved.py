@@ -1,7 +1,5 @@
 """Finds out which work of a coordinator that has not started is served by no other process."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """`coord.connect` and `coord.Client`: the full coordinator API for a process that does not run a member."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import timedelta
 from functools import partial

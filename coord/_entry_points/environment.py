@@ -1,7 +1,5 @@
 """`coord.from_env`: chooses between `coord.open` and a client, according to the `COORD_*` environment variables."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress

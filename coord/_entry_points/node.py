@@ -1,7 +1,5 @@
 """`coord.Node`: a group member embedded in this process."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Mapping, Sequence
 from typing import Literal

@@ -1,7 +1,5 @@
 """`coord.open`: one member shared by all processes on a host. Each process gets the full coordinator API."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta

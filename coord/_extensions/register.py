@@ -1,7 +1,5 @@
 """The user's handles on registers and write-once decisions. `coord._consensus.paxos` implements the protocol."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from contextlib import suppress

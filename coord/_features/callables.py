@@ -6,8 +6,6 @@ A decorator injects some parameters, such as `hold`. The wrapper's signature sho
 frameworks build their calls from it, and the wrapper accepts the calls that this signature allows.
 """
 
-from __future__ import annotations
-
 import re
 import warnings
 import weakref

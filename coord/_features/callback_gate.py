@@ -1,7 +1,5 @@
 """Makes the callback of a watch or an observation end with the `with` block around it."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Logs the stack of a callback that keeps later calls waiting. Callbacks run in order, so none can be skipped."""
 
-from __future__ import annotations
-
 import weakref
 
 from coord._client.loop import Loop

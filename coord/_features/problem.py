@@ -1,7 +1,5 @@
 """The public form of a problem, which `Health.problems` returns."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

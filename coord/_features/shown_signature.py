@@ -4,8 +4,6 @@ They are those of the function itself, without the parameters that coord injects
 dependencies and its response model there, so a lost annotation can skip an authorization or send a hidden field.
 """
 
-from __future__ import annotations
-
 import inspect
 from annotationlib import Format, get_annotations
 from collections.abc import Callable, Collection

@@ -1,7 +1,5 @@
 """Finds where an application's function was defined, to tell a redeclaration from another function of the same name."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Formats the error and the traceback of failed work, and the current stack of work on another thread."""
 
-from __future__ import annotations
-
 import traceback
 from typing import Any
 

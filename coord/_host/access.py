@@ -1,7 +1,5 @@
 """Checks the permissions of the user that runs a member, even if this process runs as root."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

@@ -4,8 +4,6 @@ A copy of such a file is unlocked even while the process lives. The owner theref
 includes the file ID: its device and inode. No other file on the machine has that ID while the original is open.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from typing import NamedTuple

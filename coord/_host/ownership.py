@@ -4,8 +4,6 @@ Everything in a data directory is private to one user, so a single file that bel
 starting.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 import sys

@@ -4,8 +4,6 @@ A held lock proves that its process runs here. A free lock alone proves no exit,
 descriptors, so `processes` also checks the process id. A missing file proves nothing, so removing one is always safe.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

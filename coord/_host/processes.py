@@ -7,8 +7,6 @@ is valid here. On Linux, /proc gives the boot and the pid namespace. Without /pr
 Exits are polled. Where Python has `os.pidfd_open`, a member is also woken by them.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import random

@@ -20,8 +20,6 @@ A fork changes nothing in the parent. In the child, `Lifecycle.continue_in_child
 `Caller.reset_lifetime` carries watches and background work over to the next lifetime.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import threading

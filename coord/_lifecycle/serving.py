@@ -8,8 +8,6 @@ opens a temporary client, and asks the group whether other processes serve that 
 frameworks, gunicorn's master, and processes with COORD_SERVE=0 or serve=False skip this check.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import random

@@ -1,7 +1,5 @@
 """The threads that start a waiting coordinator: attempts that a call waits for, or retries in the background."""
 
-from __future__ import annotations
-
 import math
 import os
 import threading

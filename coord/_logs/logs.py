@@ -6,8 +6,6 @@ If the process cannot start that thread, the caller writes the records itself.
 Handlers, levels and formats are left to the application, but a disabled logger still passes on warnings and errors.
 """
 
-from __future__ import annotations
-
 import _thread
 import logging
 import os

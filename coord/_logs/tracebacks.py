@@ -1,7 +1,5 @@
 """Finds where the application's code starts in a stack or a traceback."""
 
-from __future__ import annotations
-
 import os
 import re
 import threading

@@ -1,7 +1,5 @@
 """Decides whether a warning is the first of its kind. The caller logs it, so the record names the caller's line."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Container
 

@@ -11,8 +11,6 @@ This module is stateless. The process repeats its request until it is in contact
 evaluated against the current state.
 """
 
-from __future__ import annotations
-
 from coord._consensus.raft.membership import ADD, REPLACE, MemberChange, placeholder_name
 from coord._consensus.raft.membership_changes import record_address
 from coord._consensus.wire.frame import Identity

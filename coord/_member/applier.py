@@ -1,7 +1,5 @@
 """Applies committed entries to a replica's state, and notifies the callers and watches that are waiting for them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

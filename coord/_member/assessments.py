@@ -6,8 +6,6 @@ seconds, and the leader also sends it after each change. Both use the wake-ups o
 The request is a `Keepalive` for `NO_SESSION`. Only a member that has sent the request receives a `HealthReport`.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Container, Iterable, Sequence, Set
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 `coord._member.split_brain` detects the conflict. `coord doctor` and the next start read the file.
 """
 
-from __future__ import annotations
-
 from coord._consensus.storage.directory import DataDirectory
 from coord._consensus.storage.files import Files
 from coord._logs.logs import Log

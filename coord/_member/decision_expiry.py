@@ -11,8 +11,6 @@ Any acceptor may have missed a write, the leader included. So if another accepto
 the key again, which brings all acceptors up to date.
 """
 
-from __future__ import annotations
-
 import math
 from functools import partial
 

@@ -4,8 +4,6 @@ All members take snapshots at the same log indexes, so the hashes are compared t
 from the majority's (pitfall 52).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from coord._consensus.advice import how_to_replace_data

@@ -10,8 +10,6 @@ that it started would be cut short. The record is then ignored, and cluster time
 The file is not synced, because a lost or outdated record is ignored too.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable

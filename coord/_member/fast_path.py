@@ -7,8 +7,6 @@ A timer that starts in a fast iteration is not noticed until the next full one, 
 That is soon enough for retries and housekeeping. `FastPath.deadline` checks the few timers that can be shorter.
 """
 
-from __future__ import annotations
-
 import math
 
 from coord._member.clients.service import Service

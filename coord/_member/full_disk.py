@@ -4,8 +4,6 @@ A full disk is not fatal. The member gives up leadership, keeps serving reads an
 once space is available.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from coord._consensus.storage.wal import is_full

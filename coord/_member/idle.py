@@ -5,8 +5,6 @@ session is about to expire, one heartbeat a second is enough. TTLs and lock-dela
 there is work, the heartbeats resume on their original schedule.
 """
 
-from __future__ import annotations
-
 import math
 
 from coord._client.lock_requests import LockRequests

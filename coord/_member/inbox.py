@@ -5,8 +5,6 @@ Once such a header has passed every check, frames that start with the same bytes
 fields are still checked, and the core applies the same rules to them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import Any

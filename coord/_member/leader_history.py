@@ -3,8 +3,6 @@
 A new leader's first entry contains its name and the reason for the election.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from coord._consensus.machine.cluster_clock import NANOSECONDS

@@ -5,8 +5,6 @@ leases for the member's next process and for other members on the same machine, 
 too early.
 """
 
-from __future__ import annotations
-
 import os
 from typing import NamedTuple
 

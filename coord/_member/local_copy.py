@@ -3,8 +3,6 @@
 `coord._features.calls.local_view` serves all reads through this interface.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from coord._client.age import Age

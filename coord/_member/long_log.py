@@ -3,8 +3,6 @@
 Such a log is left by a member whose snapshots failed, or that took them by entry count only.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

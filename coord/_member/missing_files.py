@@ -5,8 +5,6 @@ must not be empty, and the segment that the member appends to must not have been
 noticed within about 2 s. Two of the other files are examined each second.
 """
 
-from __future__ import annotations
-
 from coord._consensus.advice import how_to_rescue_data
 from coord._consensus.storage.needed_files import FileCheck
 from coord._logs.logs import Log

@@ -1,7 +1,5 @@
 """Keeps a bug in a member's reports from stopping the member. No lock or write depends on a report."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import wraps
 

@@ -14,8 +14,6 @@ With `lease_reads` the check is skipped, because the leader's lease must be hono
 is implemented in `coord.transports.pause_check`.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Mapping
 

@@ -4,8 +4,6 @@ Callers in the member's process, clients, the dashboard and the `coord` command 
 functions, and only encode them differently. Call them on the loop's thread, unless a docstring allows others.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from coord._client.view import LeaderRow, LockFacts

@@ -5,8 +5,6 @@ that name. The receiver shows the reason to callers that timed out waiting for a
 group of that name. It never responds, and discards the reason once it is in contact with a leader.
 """
 
-from __future__ import annotations
-
 from coord._consensus.advice import how_to_add, how_to_change_group
 from coord._consensus.raft import sender_check
 from coord._consensus.raft.messages import Unknown

@@ -1,7 +1,5 @@
 """Replays a stored log without a running member. This is used when starting from a long log, and during recovery."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from coord._consensus.machine.state_machine import Machine

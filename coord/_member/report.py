@@ -1,8 +1,6 @@
 """Builds the data for the dashboard, which shows one member's view of its group. The size of the data is bounded,
 however large the state is."""
 
-from __future__ import annotations
-
 import json
 import math
 from itertools import islice

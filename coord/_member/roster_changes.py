@@ -4,8 +4,6 @@ A new voter becomes an acceptor after its promotion. A voter stops being an acce
 because it may shut down immediately afterwards and the roster change may need it for the old majority.
 """
 
-from __future__ import annotations
-
 import math
 
 from coord._consensus.machine import commands

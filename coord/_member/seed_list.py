@@ -1,7 +1,5 @@
 """The current seed addresses, from a static list or from the latest DNS answer."""
 
-from __future__ import annotations
-
 import math
 import zlib
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """Settings for finding a group through seeds, which are addresses that come from a static list or from DNS."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple

@@ -10,8 +10,6 @@ comparing it with the state that it replaces. That thread yields the GIL often, 
 event loop for milliseconds at a time. Almost no work on the event loop thread grows with the size of the state.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections import deque

@@ -3,8 +3,6 @@
 Every result may be out of date a moment later.
 """
 
-from __future__ import annotations
-
 import math
 from typing import NamedTuple
 

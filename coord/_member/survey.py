@@ -8,8 +8,6 @@ As in `coord._member.assessments`, the request is a `Keepalive`, and only its se
 No leader has the request's term, so the request is never mistaken for a renewal.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable
 from itertools import starmap

@@ -4,8 +4,6 @@ The membership marks such a member as `away`. As a result, even a demotion that 
 a member that a user demoted remains a learner.
 """
 
-from __future__ import annotations
-
 from coord._consensus.raft.membership import DEMOTE, PROMOTE, MemberChange, Membership
 from coord._consensus.raft.membership_changes import objection
 from coord._logs.logs import Log

@@ -4,8 +4,6 @@ Only the frame's id is stored, so that an abandoned coroutine or generator can s
 its block.
 """
 
-from __future__ import annotations
-
 import sys
 from inspect import CO_ASYNC_GENERATOR
 from types import FrameType

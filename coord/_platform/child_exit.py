@@ -1,7 +1,5 @@
 """Detects the exit of a child process, and ties a child's lifetime to its parent's."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Callable

@@ -4,8 +4,6 @@ A detached process is started through a shell that exits immediately. For that m
 process, and afterwards the nearest subreaper or PID 1 adopts the detached process. Both steps must stay invisible.
 """
 
-from __future__ import annotations
-
 from coord._platform import forks
 from coord._platform.files import read_bytes
 from coord._platform.interrupts import reraise_interrupt

@@ -3,8 +3,6 @@
 It counts seconds from an arbitrary fixed point. Unlike a wall clock, it is monotonic. `timestamp` reads the wall clock.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable

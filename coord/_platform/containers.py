@@ -3,8 +3,6 @@
 Also recognizes local file systems.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping

@@ -4,8 +4,6 @@ A child that kept them would hold its parent's locks and ports after the parent'
 parent's connections end.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Callable

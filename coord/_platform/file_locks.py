@@ -5,8 +5,6 @@ writes. Unlock a file before locking it again: Windows cannot convert a lock. Cl
 or `Descriptors`. On NFS, an exclusive lock needs a file that is open for writing.
 """
 
-from __future__ import annotations
-
 import sys
 
 if sys.platform == "win32":

@@ -4,8 +4,6 @@ All functions may raise OSError. If another process may rename or remove a file,
 function to `io.open` as the `opener`. On Windows, any other open file makes those operations fail.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import sys

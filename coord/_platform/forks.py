@@ -8,8 +8,6 @@ application's locks.
 Python's lock on a module that is being imported is such a lock too, so imports in functions belong in `importing`.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

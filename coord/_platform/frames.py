@@ -4,8 +4,6 @@ Only `coord._platform` walks a stack, because frames differ between interpreters
 `async_scopes` and `statements` do so for `with` blocks. Other packages only pass frames on, or format them.
 """
 
-from __future__ import annotations
-
 import inspect
 import os
 import sys

@@ -8,8 +8,6 @@ interval, coord does not change it.
 Long-running Python code on any of coord's threads should yield the GIL often by calling `yield_gil`.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 

@@ -6,8 +6,6 @@ greenlet stalls all the others. A member must not stall, so under gevent it runs
 This module must not import gevent or eventlet, so that applications that do not use them never load them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from coord._platform.modules import imported

@@ -1,7 +1,5 @@
 """Finds the objects of gunicorn and RQ, neither of which has a global that refers to them. Add no further uses."""
 
-from __future__ import annotations
-
 import gc
 import os
 import sys

@@ -1,7 +1,5 @@
 """Lists the addresses of this machine."""
 
-from __future__ import annotations
-
 import io
 import ipaddress
 import os

@@ -11,8 +11,6 @@ the caller's thread must therefore use `with lock`, or `call_locked` if it needs
 code of their own, so an interrupt can leave them held even then.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Creates coord's own threads."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from contextvars import Context

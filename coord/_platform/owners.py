@@ -1,7 +1,5 @@
 """Identifies the running task, greenlet or thread, without importing asyncio or greenlet."""
 
-from __future__ import annotations
-
 import sys
 import threading
 

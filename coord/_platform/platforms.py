@@ -1,7 +1,5 @@
 """Refuses the features that Windows lacks, and recognizes the program that Python runs."""
 
-from __future__ import annotations
-
 import os
 import sys
 

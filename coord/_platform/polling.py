@@ -3,8 +3,6 @@
 Windows has only `select`, which accepts neither pipes nor files.
 """
 
-from __future__ import annotations
-
 import errno
 import math
 import select

@@ -1,7 +1,5 @@
 """Implements `files` and `file_locks` on Linux and macOS."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

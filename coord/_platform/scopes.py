@@ -9,8 +9,6 @@ an `ExitStack` or a `@contextmanager` keeps the block open. Such a block belongs
 thread, context and `ThreadPoolExecutor` job.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sys
 import threading

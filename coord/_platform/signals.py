@@ -1,7 +1,5 @@
 """The signals that stop a process, which differ between systems."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -4,8 +4,6 @@ Python ignores SIGPIPE, but many programs restore its default action, which term
 every send on a socket. Use `blocked` where a library does the sending.
 """
 
-from __future__ import annotations
-
 import signal
 import socket
 import sys

@@ -1,7 +1,5 @@
 """The socket calls that differ between POSIX and Winsock."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

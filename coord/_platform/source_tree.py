@@ -4,8 +4,6 @@ Two subpackages are beside `coord/` in the repository. An installation has them 
 A script in the root of a clone imports that clone, even if coord is installed.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from importlib.machinery import ModuleSpec, PathFinder

@@ -4,8 +4,6 @@ The process shares one socket with this one, and no other file descriptor. It sk
 or .pth file runs there, and it finds the standard library before any of the application's modules.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import re

@@ -1,7 +1,5 @@
 """Finds temporary directories with predictable names, which the processes of one user share."""
 
-from __future__ import annotations
-
 import os
 import stat
 import sys

@@ -1,7 +1,5 @@
 """Finds out whether a terminal interprets escape sequences."""
 
-from __future__ import annotations
-
 import os
 import sys
 from typing import TextIO

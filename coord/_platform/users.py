@@ -1,7 +1,5 @@
 """The user that runs this process."""
 
-from __future__ import annotations
-
 import os
 import sys
 

@@ -1,7 +1,5 @@
 """Creates and checks the access control lists (ACLs) of owner-only files on Windows."""
 
-from __future__ import annotations
-
 import ctypes
 import msvcrt
 import struct

@@ -1,7 +1,5 @@
 """Declares functions of the Windows API for ctypes."""
 
-from __future__ import annotations
-
 import ctypes
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Implements `files` and `file_locks` on Windows. See `posix_files` for the meaning of each function."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import msvcrt

@@ -1,7 +1,5 @@
 """Checks a process id on Windows, where `os.kill(pid, 0)` would send Ctrl-C."""
 
-from __future__ import annotations
-
 import sys
 from ctypes.wintypes import BOOL, DWORD, HANDLE
 from typing import TYPE_CHECKING

@@ -4,8 +4,6 @@ A server stops all workers if one exits with its status for a failed boot, becau
 in the same way. After any other status, it replaces the worker.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable

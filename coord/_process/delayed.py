@@ -1,7 +1,5 @@
 """Calls a function later, without disturbing a process that has just been forked."""
 
-from __future__ import annotations
-
 import _thread
 import time
 from collections.abc import Callable

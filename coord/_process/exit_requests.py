@@ -1,7 +1,5 @@
 """Recognizes the exceptions with which a program asks to exit."""
 
-from __future__ import annotations
-
 from coord._platform.modules import loaded_class
 
 #: The modules of command-line frameworks whose class `Exit` has an `exit_code`. Recent Typer does not use Click's.

@@ -7,8 +7,6 @@ Never be the first to import `multiprocessing.util`, even through `concurrent.fu
 exit handler that waits for child processes, and so changes its order among the application's handlers.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

@@ -5,8 +5,6 @@ in a process that handles real requests. Support another framework with a plugin
 framework's documented hooks.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

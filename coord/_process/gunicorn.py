@@ -3,8 +3,6 @@
 This module reads undocumented attributes. If one is missing, coord treats gunicorn like an unknown server.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -3,8 +3,6 @@
 Under any other server, or without one, nothing is recognized and nothing is restricted.
 """
 
-from __future__ import annotations
-
 import signal
 
 from coord._process import gunicorn, uwsgi

@@ -4,8 +4,6 @@ A missing terminal proves nothing, because IDEs, scripts and `docker exec` provi
 systemd start their main process in a new session. Its workers stay in that session, and other programs get their own.
 """
 
-from __future__ import annotations
-
 import os
 
 from coord._platform import containers

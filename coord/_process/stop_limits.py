@@ -4,8 +4,6 @@ A stop has two deadlines. The first ends the *grace period* of the running work 
 *closing*: for ending the session, and for stopping the member. The backend divides that time among its own steps.
 """
 
-from __future__ import annotations
-
 #: The default grace period, and the default time for closing. Together they stay below the 30 s that gunicorn and
 #: Kubernetes allow by default.
 GRACE_SECONDS = 20.0

@@ -6,8 +6,6 @@ to forked and spawned children. An environment variable would also reach a serve
 A program may call pytest or Django's test runner between two phases of real work, so a run can end before its process.
 """
 
-from __future__ import annotations
-
 import atexit
 import hashlib
 import os

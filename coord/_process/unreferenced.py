@@ -5,8 +5,6 @@ This happens, for example, when a notebook cell is run again.
 Such a member runs until the process exits, or until the application starts another member in the same data directory.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import weakref

@@ -3,8 +3,6 @@
 A worker that is forked while another thread holds the GIL hangs forever. Such a master must therefore have no threads.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Iterator

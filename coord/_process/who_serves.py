@@ -23,8 +23,6 @@ A wrong guess about which process should run background work is silent, so a han
 request.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum, auto
 from typing import Literal, NamedTuple
 

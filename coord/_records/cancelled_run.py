@@ -1,7 +1,5 @@
 """The record of a cancelled run that still holds locks. `coord._extensions.jobs.inner_locks` writes it."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ The request for a lock names its command in its value, because the session may b
 election belongs to the application, so there only the owner string of a command's own session has a mark.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, TypedDict
 

@@ -8,8 +8,6 @@ key's revision, so a request is either accepted or withdrawn, but never both.
     REQUESTED, ACCEPTED -> REPLACED     written by the next leader, which proves that it is alive
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from coord._consensus.machine.commands import OWNER_BYTES_MAX, is_text

@@ -1,7 +1,5 @@
 """The attempts that a job record describes: its latest attempt, and a few earlier ones of the same period."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from operator import itemgetter
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The config keys of schedule sets. Each item is a job of its own, with its own lock, records and pause."""
 
-from __future__ import annotations
-
 from coord._consensus.machine.job_usage import NEWEST
 from coord._consensus.names import has_item
 from coord._records.timetable import SCHEDULES

@@ -1,7 +1,5 @@
 """The config keys of a job's retry delays, of its latest backfill, and of the mark that an operator ended its run."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from coord._consensus.machine.job_usage import RECORDS, RETRY_DELAYS

@@ -6,8 +6,6 @@ A timed pause ends when its key expires, so no machine compares its own clock wi
 the pause on record afterwards.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 

@@ -4,8 +4,6 @@
 replace them. So a key may be absent, unknown or malformed, and a rewrite must preserve every key that it does not set.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -4,8 +4,6 @@ The job's lock says whether it is running, and revisions order its attempts. Tim
 different machines, so they decide only between records of earlier releases that have nothing else to compare.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from hashlib import sha256
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """Names the config keys of job records, and summarizes a job from its latest record."""
 
-from __future__ import annotations
-
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from contextlib import suppress
 from typing import NamedTuple

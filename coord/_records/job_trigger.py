@@ -1,7 +1,5 @@
 """The config keys that ask a serving worker to run a schedule now."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from datetime import datetime

@@ -4,8 +4,6 @@ Such keys are independent, so the latest run does not describe the job. One succ
 declined payment must not cause an alert.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from itertools import takewhile
 from operator import attrgetter

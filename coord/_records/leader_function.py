@@ -4,8 +4,6 @@ The mark follows an encoded None in the request's value. No release can decode s
 None as the leader's value, as it does without the mark. `Leadership.update_value` replaces the mark.
 """
 
-from __future__ import annotations
-
 from coord._consensus.machine.values import encode_value
 
 _PREFIX = encode_value(None) + b"on_leader:"

@@ -3,8 +3,6 @@
 Workers store the due times, so a reader needs no time zone database.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """Folds the items of each schedule set into one job, for the commands, the dashboard, the problems and the metrics."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping

@@ -9,8 +9,6 @@ Workers, metrics and commands all use this module.
 A worker's ID is the owner name of its sessions. The readers skip keys and values that they do not understand.
 """
 
-from __future__ import annotations
-
 import hashlib
 import zlib
 from collections.abc import Iterable, Mapping

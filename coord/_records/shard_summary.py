@@ -1,7 +1,5 @@
 """Compares the plan of a shard set with its locks, for the metrics, the dashboard and `coord shards ls`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Reads numbers and strings from the records in the config map, whose values may be malformed."""
 
-from __future__ import annotations
-
 from coord._text.passwords import without_passwords
 from coord._text.strings import shortened
 

@@ -3,8 +3,6 @@
 All times are seconds since 1970. Nothing here reads a clock.
 """
 
-from __future__ import annotations
-
 import hashlib
 import math
 import os

@@ -1,7 +1,5 @@
 """A conditional write of records, which a coordinator or a command's control connection can commit."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Identifies background work, in failure records and for the wrappers of `Coordinator.wrap_work`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Literal
 

@@ -1,7 +1,5 @@
 """The record of the last failure of an election or a shard set. `coord._features.elections.work_failures` writes it."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from coord._consensus.machine.records import KeyRecord

@@ -1,7 +1,5 @@
 """Decides when a problem has lasted long enough to be logged, and when it has cleared."""
 
-from __future__ import annotations
-
 #: A problem counts as intermittent if it has this many episodes within the window.
 _EPISODES_MIN = 3
 _WINDOW_SECONDS = 300.0

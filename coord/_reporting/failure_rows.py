@@ -1,7 +1,5 @@
 """Adds the failures of leaders and shard functions to the facts, and decides which are still failing."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The facts from which `member_problems` derives the problems of the members and the quorum."""
 
-from __future__ import annotations
-
 from typing import TypedDict
 
 #: A host's restarts are counted for this many seconds.

@@ -1,7 +1,5 @@
 """The view of the replicated state from which the dashboard and the metrics are built."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Protocol
 

@@ -4,8 +4,6 @@ The summaries are computed when they are requested, so writes cost nothing extra
 slow, so the result for each block of the key index is kept until a record in that block changes.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import defaultdict
 from collections.abc import Collection, Iterator

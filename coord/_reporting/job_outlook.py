@@ -1,7 +1,5 @@
 """Derives what happens next to a job or an item: a retry, its next due time, or nothing without an operator."""
 
-from __future__ import annotations
-
 import math
 from contextlib import suppress
 from typing import NamedTuple

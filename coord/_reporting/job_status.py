@@ -1,7 +1,5 @@
 """Derives the status of each job from its summaries, whichever reader has collected them."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Decides which problems a known cause explains. They are not listed, because their remedies would mislead."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 

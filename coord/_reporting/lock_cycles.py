@@ -4,8 +4,6 @@ A cycle does not prove a deadlock, because the threads of a process share a sess
 not be the thread that waits for another.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 

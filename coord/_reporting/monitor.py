@@ -4,8 +4,6 @@ The process that runs a host's member writes the log. On PostgreSQL, the host's 
 a lasting problem again.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """Writes and reads the problems in the JSON of the status report and of `coord status`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The kinds, scopes and severities of problems. They appear in JSON and in metrics, so they must not be renamed."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 

@@ -1,7 +1,5 @@
 """Finds the limits of the replicated state that are nearly used up."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 from typing import TypedDict

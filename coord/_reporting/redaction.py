@@ -3,8 +3,6 @@
 A message can contain any secret, so no masking is complete. Only the exception's type and coord's own reasons remain.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import replace

@@ -3,8 +3,6 @@
 Members send these rows as JSON to clients of other releases, so a new field must be optional.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import TypedDict
 

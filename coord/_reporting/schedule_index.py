@@ -1,7 +1,5 @@
 """Reads schedules and pauses from a member's copy of the config map, on demand, so that writes cost nothing extra."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """Describes the open sessions of a copy of the state, and the work that each of them serves."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from itertools import islice
 

@@ -1,7 +1,5 @@
 """Reads shard sets from a member's copy of the state. They are read on demand, so they add no cost to writes."""
 
-from __future__ import annotations
-
 from itertools import chain, groupby, islice
 
 from coord._consensus.machine.config_store import unpack

@@ -1,7 +1,5 @@
 """Builds the part of the status report that every backend shares. Its size is bounded, however large the state is."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Collection, Container, Sequence

@@ -1,7 +1,5 @@
 """The problems that do not show in Raft: cut links between followers, crash loops and wrong clocks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from coord._reporting.group_facts import RESTART_SECONDS, RESTARTS_MIN, SurveyFacts

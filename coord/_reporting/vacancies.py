@@ -4,8 +4,6 @@ After a restart, a host's member finds such an election in its metrics files. A 
 log since the last compaction, if one of its terms lasted at least 10 s.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 
 from coord._consensus.machine.state_machine import Machine

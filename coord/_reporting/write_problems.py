@@ -8,8 +8,6 @@ On every backend, a worker's own dashboard has a warning if at least three write
 answer. That problem ends with the next answer, or after 30 s.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from coord._consensus.names import shown_job

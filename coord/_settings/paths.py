@@ -1,7 +1,5 @@
 """Interprets the paths that users configure, and lists their directories."""
 
-from __future__ import annotations
-
 import os
 
 from coord._platform.interrupts import reraise_interrupt

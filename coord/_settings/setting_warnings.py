@@ -4,8 +4,6 @@ A `Mistake` prevents the start of a machine that is alone. The other findings ar
 already keep its data under such a setting. No message quotes a value, which may contain a password.
 """
 
-from __future__ import annotations
-
 import difflib
 import os
 import re

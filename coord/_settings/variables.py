@@ -3,8 +3,6 @@
 `coord._backends.settings` reads the others.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """Masks passwords in the errors and tracebacks that coord stores or shows."""
 
-from __future__ import annotations
-
 import re
 
 #: A URL up to its password. The port of a web address is not a password, even if the path contains an @.

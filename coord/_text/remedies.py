@@ -4,8 +4,6 @@ An unknown error has the remedy "", because a guess sends the operator in the wr
 quotes the error. A remedy must not contain "; ", at which some callers cut a message.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

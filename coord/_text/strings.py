@@ -1,7 +1,5 @@
 """Parses text from editors, shells and containers, and escapes text for logs and terminals."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Collection, Mapping

@@ -1,7 +1,5 @@
 """Parses the durations and times that people type in flags, variables and the settings file."""
 
-from __future__ import annotations
-
 import re
 import time
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Lets async handles await the synchronous coordinator without blocking the event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import math

@@ -1,7 +1,5 @@
 """The config map methods of an async transaction. They only buffer changes, so they never block."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from coord._consensus.machine.values import Value

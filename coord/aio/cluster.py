@@ -1,7 +1,5 @@
 """The asyncio API for group membership and health checks."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from functools import partial
 

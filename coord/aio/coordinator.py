@@ -1,7 +1,5 @@
 """The coordinator for asyncio, which creates all other async handles."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager

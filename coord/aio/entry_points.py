@@ -1,8 +1,6 @@
 """The asyncio entry points: `Node`, `connect`, `open` and `from_env`. They start nothing, so they are safe to call at
 import time."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta

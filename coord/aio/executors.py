@@ -7,8 +7,6 @@ asyncio does not reveal the calls, so the method is wrapped on the event loop's 
 would replace the application's, and would miss the other executors.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from asyncio import current_task, get_running_loop

@@ -1,7 +1,5 @@
 """Delays the cancellation of an async leader or shard function, so that it can finish its step. See `cancel_after`."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import weakref

@@ -3,8 +3,6 @@
 coord cannot distinguish a swallowed cancellation from slow cleanup, so the work first gets time for its cleanup.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import weakref

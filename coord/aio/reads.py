@@ -1,7 +1,5 @@
 """Runs the application's reads for asyncio. `coord._features.config.reads` has their rules."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import timedelta
 from functools import partial

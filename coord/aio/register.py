@@ -1,7 +1,5 @@
 """Registers for asyncio."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from datetime import timedelta
 from functools import partial

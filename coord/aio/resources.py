@@ -3,8 +3,6 @@
 Statements always run on the application's event loop, because the connections and pools are bound to that loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

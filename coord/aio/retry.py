@@ -1,7 +1,5 @@
 """`run_transaction` for asyncio. The retry rule is in `coord._extensions.transactions.retry`."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """`schedule_set` for coroutine functions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import datetime, timedelta, tzinfo
 from functools import partial

@@ -1,7 +1,5 @@
 """A coordinator's session for asyncio."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import timedelta
 from functools import partial

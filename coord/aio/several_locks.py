@@ -1,7 +1,5 @@
 """`coordinator.locks(...)` for asyncio. `coord._features.locks.several` has the logic that it shares with threads."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from types import FrameType, TracebackType
 

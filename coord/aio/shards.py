@@ -4,8 +4,6 @@ This uses the worker of `coord._extensions.recipes.shards`. Each owned item's th
 task.
 """
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

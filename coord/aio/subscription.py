@@ -1,7 +1,5 @@
 """The code that opens and closes async watches and observations."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Awaitable, Callable, Generator

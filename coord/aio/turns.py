@@ -1,7 +1,5 @@
 """Lets a task wait for its turn to update a key or a register, before it takes a thread."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

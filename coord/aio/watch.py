@@ -4,8 +4,6 @@ Events stay in the synchronous watch until the event loop reads them, so they ar
 as for a synchronous reader.
 """
 
-from __future__ import annotations
-
 import threading
 import weakref
 from collections import deque

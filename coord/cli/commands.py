@@ -1,7 +1,5 @@
 """The parser of the `coord` command, with all its subcommands."""
 
-from __future__ import annotations
-
 import argparse
 import re
 from collections.abc import Callable

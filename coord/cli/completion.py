@@ -3,8 +3,6 @@
 The script is generated from the argument parsers, so this module hard-codes no command or option names.
 """
 
-from __future__ import annotations
-
 import argparse
 import shlex
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """The flags that several commands share. `coord.cli.connection.selection` interprets those that select the group."""
 
-from __future__ import annotations
-
 import argparse
 
 from coord._text.time_text import parse_duration

@@ -1,7 +1,5 @@
 """Runs a `coord` subcommand, and reports any error as a one-line message and an exit code."""
 
-from __future__ import annotations
-
 import io
 import os
 import sys

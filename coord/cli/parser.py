@@ -1,7 +1,5 @@
 """The argument parser of all commands: argparse, with consistent handling of `--` and `~`."""
 
-from __future__ import annotations
-
 import argparse
 import re
 from collections.abc import Callable, Sequence

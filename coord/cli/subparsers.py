@@ -1,7 +1,5 @@
 """The type of the result of `add_subparsers`, for which argparse has no public name."""
 
-from __future__ import annotations
-
 import argparse
 from typing import Any, Protocol
 

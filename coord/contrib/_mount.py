@@ -1,7 +1,5 @@
 """Handles the requests to a mounted dashboard, independently of the server interface and the framework."""
 
-from __future__ import annotations
-
 import hmac
 import inspect
 import json

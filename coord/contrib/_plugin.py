@@ -1,7 +1,5 @@
 """The steps that all plugins share."""
 
-from __future__ import annotations
-
 import coord.aio
 from coord._coordinator.coordinator import Coordinator
 from coord._features.calls.caller import Caller, caller_of

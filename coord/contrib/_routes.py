@@ -1,7 +1,5 @@
 """Checks that no endpoint of an ASGI application was registered without its guard."""
 
-from __future__ import annotations
-
 from coord._features.usage import decorator_order
 from coord._platform.modules import imported
 

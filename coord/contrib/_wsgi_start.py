@@ -4,8 +4,6 @@ The first real request proves that the application has started. A worker serves 
 server has loaded the application, so that an idle site runs its jobs too.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import time

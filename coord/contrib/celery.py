@@ -13,8 +13,6 @@ Each entry has a key `celery-beat/APP/ENTRY` with the value `[last_run_at, total
 An entry that an earlier release stored may have only the first two items.
 """
 
-from __future__ import annotations
-
 import hashlib
 import sys
 from contextlib import suppress

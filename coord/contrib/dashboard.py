@@ -5,8 +5,6 @@ and cancel jobs. These actions are protected against CSRF, and are logged to "co
 and Django have their own ways to mount it.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Awaitable, Callable, Iterable
 from io import BytesIO

@@ -8,8 +8,6 @@ Under a server with workers, every worker sends these notifications, so the unit
 may report readiness itself, which starts the watchdog, so a worker also sends pings while it waits for its group.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from functools import partial

@@ -17,8 +17,6 @@ Joining a group takes the lock tooz-group/GROUP in shared mode. Deleting a group
 can join after the group was found empty.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """The plugin for any WSGI application. End the module that the server loads with `coord.contrib.wsgi.serve(here)`."""
 
-from __future__ import annotations
-
 from coord._features.calls.caller import caller_of
 from coord._platform.forks import SETTLE_SECONDS
 from coord.contrib._plugin import Handle, restartable

@@ -4,8 +4,6 @@ See docs/guides/testing.md. `coord.testing.plugin` has the pytest fixtures. Noth
 package.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:

@@ -4,8 +4,6 @@ An entry is written as index/term, and a range of entries as first-last/term. Fo
 in term 2. The text is only for display, and is never parsed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

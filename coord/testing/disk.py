@@ -4,8 +4,6 @@
 `SimStorage` is `DiskStorage` without its thread. The simulation decides when each sync completes.
 """
 
-from __future__ import annotations
-
 import random
 import threading
 from bisect import bisect_right

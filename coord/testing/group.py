@@ -3,8 +3,6 @@
 `coord.testing.realtime` runs the members on threads, and `coord.testing.virtual` runs them in virtual time.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """The hardware of simulated members, and the arguments that they are started with."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

@@ -5,8 +5,6 @@ operations that were in flight when a process was killed. Files from several pro
 one history, because the processes share a clock (`coord._platform.clock`).
 """
 
-from __future__ import annotations
-
 import io
 import json
 import os

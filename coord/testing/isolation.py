@@ -1,7 +1,5 @@
 """Redirects an application's coordinator to an empty in-memory group, so that tests do not touch the real group."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager

@@ -8,8 +8,6 @@ The problem is NP-complete, so the number of steps is limited. Beyond the limit,
 as a failure. Keep histories small, at about ten clients per key and a few hundred operations.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace

@@ -9,8 +9,6 @@ changes. A failed sync discards the file's pending changes although readers stil
 which is why a sync must never be retried (pitfall 37).
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable, Sequence

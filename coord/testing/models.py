@@ -5,8 +5,6 @@ or None if the operation's result is impossible in the given state. For an opera
 assumes that it takes effect at this point. States are tuples, so that they can be compared and stored in sets.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Sequence
 from typing import Any, Protocol
 

@@ -5,8 +5,6 @@ sockets that reconnect. `coord.transports.memory`, which members with real threa
 therefore hide bugs that this network exposes.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Sequence

@@ -5,8 +5,6 @@ A fault is injected before and after each call to the participant.
 The check uses the real resource, and a group that runs in virtual time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections.abc import Callable, Iterator

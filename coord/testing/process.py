@@ -3,8 +3,6 @@
 The process can crash before any command of the Raft core and before any file operation.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Mapping
 from typing import Any, Protocol

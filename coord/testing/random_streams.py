@@ -3,8 +3,6 @@
 Adding or removing one fault therefore leaves all other random numbers unchanged, so a failing run can be minimized.
 """
 
-from __future__ import annotations
-
 import random
 
 

@@ -1,7 +1,5 @@
 """Runs a test group in real time, with a thread per node and an in-memory network and disks."""
 
-from __future__ import annotations
-
 import copy
 import random
 import threading

@@ -6,8 +6,6 @@ place of the same name. More places can be added, including a second place for t
 A run is fully determined by its seed. The caller supplies the faults, the workload and the checks.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable, Mapping, Sequence
 

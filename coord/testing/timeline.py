@@ -1,7 +1,5 @@
 """Virtual time, in which events run one after another and the clock jumps from each event to the next."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable
 from typing import Any

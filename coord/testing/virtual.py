@@ -4,8 +4,6 @@ There is only one thread. A blocking call runs simulation events until it gets i
 virtual time. Waiting therefore takes no real time, and the same seed reproduces the same run.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Warn if a link of a Markdown page is missing from the built site, or if a link on the site leads nowhere."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections import Counter

@@ -1,7 +1,5 @@
 """Build the front page from the README, and the sidebar from the lists in `docs/index.md`."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

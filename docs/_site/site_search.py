@@ -1,7 +1,5 @@
 """Register the API's names as Python objects. The generated pages are plain Markdown, so Sphinx sees only headings."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from docutils import nodes

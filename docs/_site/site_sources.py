@@ -1,7 +1,5 @@
 """Give each linked source file or directory a page, because the project has no public repository to link to."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Iterator
 from html import escape

@@ -1,7 +1,5 @@
 """The exception hierarchy, which is part of the public API."""
 
-from __future__ import annotations
-
 import pickle
 import traceback
 

@@ -1,7 +1,5 @@
 """Invalid options are rejected at construction, with a message that suggests valid ones."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import math

@@ -4,8 +4,6 @@ A simulation holds many long-lived objects with reference cycles. At the default
 of the time and frees nothing.
 """
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Iterator
 

@@ -3,8 +3,6 @@
 The product's blocking code therefore runs in the simulation, and the seed determines every interleaving.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 

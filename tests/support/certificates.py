@@ -1,7 +1,5 @@
 """Certificates for the tests of TLS."""
 
-from __future__ import annotations
-
 import subprocess
 
 from support.etcd_servers import program

@@ -1,7 +1,5 @@
 """Paths in the checkout, and the import path of the test modules."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 Unlike `actors.Scheduler`, this polls a thread's condition only after its process has run. It scales to 1,024 threads.
 """
 
-from __future__ import annotations
-
 import math
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Helpers that run `coord` commands, in this process or in subprocesses."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import json

@@ -1,7 +1,5 @@
 """Runs a Python program as if in a terminal of its own, in which a test can press Ctrl-C. Works on every system."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -1,7 +1,5 @@
 """A temporary PostgreSQL server, and connections through each driver."""
 
-from __future__ import annotations
-
 import atexit
 import os
 import shutil

@@ -5,8 +5,6 @@ dashes, and the expected output up to the next blank line. `pytest --rewrite` re
 diff afterwards.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path

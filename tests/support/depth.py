@@ -4,8 +4,6 @@ A marker gives the depth of a test, so moving its file changes nothing. setup.cf
 in `QUICK_SUITES` need none.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Formats the state of the Raft core for golden files and reports, in the notation of `coord.testing.describe`."""
 
-from __future__ import annotations
-
 from coord._consensus.raft.log import RaftLog
 from coord._consensus.raft.messages import Send
 from coord._consensus.raft.progress import PROBE, REPLICATE, Progress

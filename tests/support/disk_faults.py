@@ -1,7 +1,5 @@
 """Enumerates the states in which a crash can leave a `MemoryDisk`, and damages its files."""
 
-from __future__ import annotations
-
 import hashlib
 import random
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Pretends that time has passed, or that the machine has rebooted, since a group's only member was stopped."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 

@@ -1,7 +1,5 @@
 """Records the time of each test in the log directory of its tox environment, for the summary of `.ci/run`."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """The fixture for an etcd server that the tests of one module share."""
 
-from __future__ import annotations
-
 import pytest
 
 from support.etcd_servers import Etcd

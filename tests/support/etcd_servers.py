@@ -1,7 +1,5 @@
 """Real etcd servers on loopback, private to a test: `with Etcd() as etcd: etcd.connect()`."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Parses a metrics page, and waits for values on it."""
 
-from __future__ import annotations
-
 import time
 import urllib.request
 from collections import Counter

@@ -5,8 +5,6 @@ arguments, environment, working directory and standard streams, and it exits thr
 Use `subprocess` for a program that needs interpreter options, or that must act before coord is imported.
 """
 
-from __future__ import annotations
-
 import atexit
 import gc
 import importlib

@@ -1,7 +1,5 @@
 """Fixtures that create groups in this process, and stop them at the end of the test."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Callable, Iterator
 from typing import Any

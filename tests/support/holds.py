@@ -1,7 +1,5 @@
 """Helpers for lock tests, in virtual time and with real threads."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import coord

@@ -1,7 +1,5 @@
 """Reports a change in a private name of another library."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any

@@ -4,8 +4,6 @@ The check runs after the test's teardown. A fixture that several tests share may
 a restarted member. Their leaks are therefore reported when that fixture ends, with the name of the test.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import signal

@@ -1,7 +1,5 @@
 """Makes a failed `assert "Traceback" not in log` show the first traceback, of which pytest would show a few words."""
 
-from __future__ import annotations
-
 import re
 
 #: The log message, and a chain of tracebacks that each end with an unindented line.

@@ -1,7 +1,5 @@
 """Groups of real member processes, which are controlled over pipes and killed by pid."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

@@ -4,8 +4,6 @@ Responses are written to stdout unbuffered, so they can still be read after the 
 the end of its input, so it never outlives the test that started it.
 """
 
-from __future__ import annotations
-
 import ctypes
 import json
 import logging

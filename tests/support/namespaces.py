@@ -5,8 +5,6 @@ uses loopback with a proxy for each pair of members. It needs no privileges, and
 bandwidth. `Plain` is loopback without faults.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Fixtures that create nodes in this process from arbitrary arguments, and stop them after the test."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator
 from dataclasses import replace

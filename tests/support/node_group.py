@@ -1,7 +1,5 @@
 """Groups of members in this process, on real sockets, that a test can partition."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Iterable

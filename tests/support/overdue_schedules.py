@@ -1,7 +1,5 @@
 """Makes a schedule overdue, so that a test neither waits for a due time nor races against the next one."""
 
-from __future__ import annotations
-
 import time
 
 from coord._extensions.jobs.plan import next_fields

@@ -1,7 +1,5 @@
 """Reads the documentation pages, and runs their code blocks."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Distributes the tests among the workers of pytest-xdist, and with `--share` among several runs."""
 
-from __future__ import annotations
-
 import os
 import re
 import zlib

@@ -1,7 +1,5 @@
 """Pauses a process, as if its machine were suspended."""
 
-from __future__ import annotations
-
 import os
 import signal
 

@@ -1,7 +1,5 @@
 """A PgBouncer in transaction mode. It runs as a child process, so the system's service is not needed."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from contextlib import ExitStack, suppress

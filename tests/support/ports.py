@@ -4,8 +4,6 @@ A port that was probed with bind must be released before the process under test 
 take it meanwhile. Each port therefore also has a lock file, which is held until the allocating process exits.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import socket

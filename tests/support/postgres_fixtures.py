@@ -1,7 +1,5 @@
 """Fixtures for PostgreSQL and PgBouncer. Import them into the `conftest.py` or the module that needs them."""
 
-from __future__ import annotations
-
 import pytest
 
 from support import databases

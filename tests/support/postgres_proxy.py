@@ -1,7 +1,5 @@
 """A TCP proxy for a database. It can delay traffic in either direction, and close its connections."""
 
-from __future__ import annotations
-
 import threading
 
 from support.tcp_proxy import TcpProxy

@@ -1,7 +1,5 @@
 """Lists the threads and open files of this process, and runs a script in another process."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Test groups that commit as real members do."""
 
-from __future__ import annotations
-
 from unittest.mock import patch
 
 from coord._consensus.raft.core import Core

@@ -1,7 +1,5 @@
 """Lists the parameters of the public API, for tests that must cover every parameter of one kind."""
 
-from __future__ import annotations
-
 import inspect
 import re
 import sys

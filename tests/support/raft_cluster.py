@@ -4,8 +4,6 @@
 and in order, except across a partition. Time advances only when the test advances it.
 """
 
-from __future__ import annotations
-
 import json
 import random
 from collections import deque

@@ -1,8 +1,6 @@
 """A client that sends protocol messages explicitly, over real sockets, to test how a member handles valid and invalid
 input."""
 
-from __future__ import annotations
-
 import random
 import struct
 import zlib

@@ -1,7 +1,5 @@
 """The simplest model for the linearizability checker, with which the tests check the search itself."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from coord.testing.history import DELETE, GET, OK, PUT, Operation, identity

@@ -1,7 +1,5 @@
 """Earlier releases, taken from git."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -4,8 +4,6 @@ By default it repeats the tests in tests/real that differ from the base revision
 Arguments after -- go to pytest.
 """
 
-from __future__ import annotations
-
 import argparse
 import ast
 import os

@@ -1,7 +1,5 @@
 """Replaces the messages of coord's errors, to expose decisions that depend on their wording."""
 
-from __future__ import annotations
-
 import pytest
 
 from coord._backends.control.protocol import BadControlFrame

@@ -4,7 +4,6 @@ An edit fails if its text no longer exists. The function's code object is replac
 elsewhere also see the patch.
 """
 
-from __future__ import annotations
 import __future__
 
 import ast

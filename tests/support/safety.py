@@ -1,7 +1,5 @@
 """Checks that replicas have not diverged."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

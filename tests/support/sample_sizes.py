@@ -1,7 +1,5 @@
 """Sample sizes of randomized tests: small by default, and larger with `COORD_EXAMPLES`."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 

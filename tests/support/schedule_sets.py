@@ -1,7 +1,5 @@
 """Helpers for the tests of schedule sets."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 from coord._consensus.names import has_item

@@ -1,7 +1,5 @@
 """Starts web servers as users do, and sends requests to them over a Unix socket."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

@@ -3,8 +3,6 @@
 The plugin `server_starts` applies this rule to each server that a test starts.
 """
 
-from __future__ import annotations
-
 import ast
 import os
 import re

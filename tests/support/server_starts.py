@@ -1,7 +1,5 @@
 """A pytest plugin that passes each server that a test starts through `subprocess` to `server_options.check_start`."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """A worker for the tests of shards on real threads."""
 
-from __future__ import annotations
-
 import pytest
 
 from coord._extensions.recipes.shards import ownership, planner

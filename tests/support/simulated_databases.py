@@ -1,7 +1,5 @@
 """In-memory databases. They call `step` before and after each operation, and it may wait, raise or never return."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 

@@ -4,8 +4,6 @@ Otherwise a missing server or module would silently remove its tests. A test may
 that no installation can fix, such as the kernel, the user or Python's build. Start that reason with "platform: ".
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Parameters for the variants of a test that only the full suite runs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

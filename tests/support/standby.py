@@ -1,7 +1,5 @@
 """A hot standby whose replication can be delayed or cut, and which can be promoted."""
 
-from __future__ import annotations
-
 import subprocess
 
 from support.databases import Postgres, program

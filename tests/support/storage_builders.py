@@ -1,7 +1,5 @@
 """Builders for the storage tests: batches, `Persist` commands, snapshots, and a storage on an in-memory disk."""
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Reads the private state of a `DiskStorage` that only tests need."""
 
-from __future__ import annotations
-
 from coord._consensus.storage.disk import DiskStorage
 
 

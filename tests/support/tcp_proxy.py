@@ -1,7 +1,5 @@
 """A TCP proxy on loopback. Subclasses hold back, drop, change or record the data."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from contextlib import suppress

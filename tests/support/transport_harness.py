@@ -1,7 +1,5 @@
 """Helpers for the transport tests: transports that the test polls itself, in this process or in a subprocess."""
 
-from __future__ import annotations
-
 import signal
 import socket
 import sys

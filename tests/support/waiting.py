@@ -1,7 +1,5 @@
 """Waiting for other threads and processes, with deadlines that a busy machine does not reach."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Lists the whole config map, including coord's own keys, which a listing without a prefix omits."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from coord._features.config.own_keys import OWN_PREFIX

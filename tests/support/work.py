@@ -1,7 +1,5 @@
 """Counts executed Python lines or bytecodes, as a measure of work that does not depend on the machine or its load."""
 
-from __future__ import annotations
-
 import gc
 import sys
 import threading

@@ -4,8 +4,6 @@ The copy gets the identity of the member that it replaced. From then on it is an
 `coord._backends.backup.rollback` recovers, and clients see only that their session has expired.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Reads the state of a stopped member from its data directory, without changing anything."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from coord._consensus.machine.state_machine import Machine

@@ -6,8 +6,6 @@ expires. Before a node shuts down, it asks all commands to terminate their progr
 that runs the member reads the leases from a file (`coord._member.lease_file`).
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from collections.abc import Callable

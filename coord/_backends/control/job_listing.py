@@ -1,7 +1,5 @@
 """Selects the jobs that `coord status` shows, in the format of the dashboard's rows."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from heapq import nsmallest
 from typing import Any, TypedDict

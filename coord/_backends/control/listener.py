@@ -1,7 +1,5 @@
 """The listening control socket for `coord` commands, which is in the member's data directory by default."""
 
-from __future__ import annotations
-
 import os
 import socket
 

@@ -4,8 +4,6 @@ Until then, the server has no thread. The background thread watches the socket, 
 a new thread, which creates the server.
 """
 
-from __future__ import annotations
-
 import _thread
 import errno
 import os

@@ -1,7 +1,5 @@
 """Exports the state hashes or the full state of a running member. These functions run on the loop thread."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from hashlib import blake2b
 from typing import Any

@@ -5,8 +5,6 @@ The read operations work on it without modification.
 It has no background thread and no connection to a group. Calls that need either raise ClosedError.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from datetime import timedelta

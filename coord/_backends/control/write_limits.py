@@ -1,7 +1,5 @@
 """Finds the limits that a group applies to writes, which may differ from the options of a command's own client."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import asdict
 

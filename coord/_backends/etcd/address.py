@@ -1,7 +1,5 @@
 """The address of an etcd cluster: `etcd[s]://[USER[:PASSWORD]@]HOST[:PORT],...[?ca=&cert=&key=&password_file=]`."""
 
-from __future__ import annotations
-
 import re
 import ssl
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The backend that `coord.connect` and `coord.Client` use for an etcd address."""
 
-from __future__ import annotations
-
 import random
 from typing import Any, cast
 from urllib.parse import unquote

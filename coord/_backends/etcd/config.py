@@ -4,8 +4,6 @@ The client reads the keys and evaluates a write's conditions itself. The etcd tr
 not changed in a way that affects the result. `coord._backends.etcd.session` deduplicates retries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 

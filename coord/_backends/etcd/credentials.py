@@ -1,7 +1,5 @@
 """Credentials that are kept in files, which may be replaced while the client runs."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Callable, Sequence
 from pathlib import Path

@@ -5,8 +5,6 @@ on another, so that writes cannot delay them. Worker threads exit when there is 
 not idle keeps one thread.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from collections import deque

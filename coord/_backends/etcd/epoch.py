@@ -4,8 +4,6 @@ The epoch key also stores the id of the cluster in which it was set. A restored 
 different cluster id, so a client that finds a different id increases the epoch before any lock is granted.
 """
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 A worker thread lists the keys and sends the watch request. The loop thread then reads the connection without blocking.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Callable

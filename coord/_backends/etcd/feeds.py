@@ -6,8 +6,6 @@ A proxy can keep a dead connection open. Replacing every silent watch would make
 watch's last message, so a read first checks whether the keys have changed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from itertools import batched

@@ -4,8 +4,6 @@ It manages its own connections instead of using urllib3's pools. It needs to kno
 stream from another thread, and to release connections after a fork.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import os

@@ -1,7 +1,5 @@
 """Renews a session, and checks that the session and its held locks still exist in etcd. Runs on a worker thread."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import closing, suppress
 from itertools import batched

@@ -3,8 +3,6 @@
 In this module, a *span* is a range of keys.
 """
 
-from __future__ import annotations
-
 from base64 import b64decode, b64encode
 from collections.abc import Sequence
 from contextlib import suppress

@@ -3,8 +3,6 @@
 Programs in other languages depend on this format, which is documented in docs/internals/etcd-backend.md.
 """
 
-from __future__ import annotations
-
 import json
 import random
 from base64 import b64decode, b64encode

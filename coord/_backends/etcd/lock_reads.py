@@ -5,8 +5,6 @@ As a result, the client's work does not grow with the length of the queue.
 etcd sorts a range by value or by creation, and returns only the first keys. Sorting by value sorts by `LockClaim.rank`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from coord._backends.etcd import kv

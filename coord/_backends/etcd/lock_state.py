@@ -6,8 +6,6 @@ delay. A release deletes both keys. A delay key without a hold therefore means t
 the slot until it expires.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from contextlib import suppress

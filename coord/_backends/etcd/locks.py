@@ -6,8 +6,6 @@ An etcd key has only one lease. A hold whose TTL is shorter than the session's t
 either case, this process ends the hold when its TTL expires.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable, Mapping, Sequence

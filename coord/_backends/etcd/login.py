@@ -4,8 +4,6 @@ Each login costs etcd a bcrypt check, which etcd completes even if the client ha
 temporary thread, and continues even if the callers that are waiting for it time out.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 from collections.abc import Callable

@@ -5,8 +5,6 @@ and mostly without the read that verifies a renewal (see `coord._backends.etcd.k
 makes anything depend on the lease again, it waits for a verified renewal.
 """
 
-from __future__ import annotations
-
 import math
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Builds the status report of a group in etcd, from one scan of its locks. It lists no sessions, shards or keys."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from typing import Any

@@ -5,8 +5,6 @@ stops. A loop that repeats a step which etcd answered, such as a transaction who
 `ConflictRetries`.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Callable

@@ -5,8 +5,6 @@ most one copy of a retried write is applied, and never after a later write or af
 response is lost, the key shows whether the write was applied.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import Sequence

@@ -3,8 +3,6 @@
 `http.client` can only read with blocking calls, so this module decodes the HTTP response itself.
 """
 
-from __future__ import annotations
-
 import math
 import re
 import socket

@@ -3,8 +3,6 @@
 A read therefore never returns older data than a previous read, regardless of which server responds.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from base64 import b64decode

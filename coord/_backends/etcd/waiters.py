@@ -5,8 +5,6 @@ This module also tracks which requests the writer thread must process next.
 All of this module runs on the loop thread.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 

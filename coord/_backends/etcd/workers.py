@@ -1,7 +1,5 @@
 """Worker threads that make blocking etcd requests for the loop thread, and the poller that the loop waits on."""
 
-from __future__ import annotations
-
 import queue
 import threading
 from collections import deque

@@ -3,8 +3,6 @@
 In a malformed URL, any part may belong to the password, so errors do not quote the URL.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Applies the log's rows to this process: to its copy, session, proposals, lock requests and watches."""
 
-from __future__ import annotations
-
 import math
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """The backend that `coord.connect` and `coord.Client` use for a PostgreSQL address."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from contextlib import closing, suppress

@@ -1,7 +1,5 @@
 """The format of a row's body, which is a msgpack array."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

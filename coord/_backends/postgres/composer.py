@@ -4,8 +4,6 @@ After a missed `session.beat()`, this process's rows no longer renew its session
 threads would keep its locks alive by writing.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Callable

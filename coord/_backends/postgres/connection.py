@@ -1,7 +1,5 @@
 """One non-blocking libpq connection. It implements `Link` and `Wakeups`."""
 
-from __future__ import annotations
-
 import io
 import os
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Detects a new password, and keeps libpq from sending a refused one twice in each login."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from dataclasses import replace

@@ -5,8 +5,6 @@ A script that accepted such a denial would exit before it had timed the lease, a
 that was connected before the restart is probably serving requests, so it gets the denial immediately.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -4,8 +4,6 @@ psycopg's blocking calls have no deadline for a query. They also block all green
 psycopg was imported, as in a preloading gunicorn. So this module drives libpq itself.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import socket

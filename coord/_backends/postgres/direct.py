@@ -1,7 +1,5 @@
 """Blocking access to a group's rows, for commands. Unlike a client, it opens no session and does not start a group."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

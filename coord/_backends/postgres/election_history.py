@@ -1,7 +1,5 @@
 """Finds elections in the log's rows, so that a new process knows those that a rollout has just dropped."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from coord._consensus.machine.cluster_clock import NANOSECONDS

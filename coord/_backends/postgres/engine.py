@@ -5,8 +5,6 @@ The engine connects three parts: `Composer` makes the requests, `Lifecycle` send
 responses. None of them blocks, uses sockets or reads a monotonic clock, so the simulation can run them.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Callable, Sequence

@@ -4,8 +4,6 @@ Invariant: the copy never goes back. If the log no longer contains the copy's la
 snapshot. It replaces the first only once its tokens and log index are high enough.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from coord._backends.postgres.body import Body

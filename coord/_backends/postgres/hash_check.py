@@ -1,7 +1,5 @@
 """Reports the state hash at each checkpoint, and stops this process if its hash differs from that of most processes."""
 
-from __future__ import annotations
-
 from coord._consensus.machine import commands
 from coord._consensus.machine.state_machine import Machine
 from coord._consensus.wire.owner_names import shown

@@ -1,7 +1,5 @@
 """Creates, upgrades and checks the schema during a login. These functions block, and may raise psycopg.Error."""
 
-from __future__ import annotations
-
 import shlex
 
 import psycopg

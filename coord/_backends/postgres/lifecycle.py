@@ -1,7 +1,5 @@
 """The life cycle of the connection: when to dial, when a request may be sent, and when to give up on one."""
 
-from __future__ import annotations
-
 import enum
 import math
 import random

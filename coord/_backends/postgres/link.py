@@ -1,7 +1,5 @@
 """The interface between the engine and the database. The simulation implements it without a server."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from typing import NamedTuple, Protocol
 

@@ -1,7 +1,5 @@
 """Opens a connection and checks that coord can use it. These functions block, so they run on a background thread."""
 
-from __future__ import annotations
-
 import re
 import secrets
 from contextlib import ExitStack, closing

@@ -1,7 +1,5 @@
 """The health checks, the status report and the metrics. They read this process's copy, and send no queries."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 from dataclasses import replace
 from functools import partial

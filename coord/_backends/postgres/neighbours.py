@@ -4,8 +4,6 @@ Each process records its identity in a lock file, which is named after its sessi
 needs no more rows or fields. A session without such a file expires normally.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 

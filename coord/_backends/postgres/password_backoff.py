@@ -9,8 +9,6 @@ login tries every IP address of the server, so one attempt may count as several 
 four times a second, and a new password is sent without a delay.
 """
 
-from __future__ import annotations
-
 import math
 
 from coord._backends.postgres.applier import Process

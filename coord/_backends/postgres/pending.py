@@ -1,7 +1,5 @@
 """The record of a request that a process has sent while its copy was in step with the log."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 

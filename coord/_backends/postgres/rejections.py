@@ -3,8 +3,6 @@
 The server cannot tell that a row changes nothing. It would store the value, and send it to every process.
 """
 
-from __future__ import annotations
-
 from coord._backends.postgres.applier import Applier, Process
 from coord._client.proposals import Proposal
 from coord._consensus.machine import command_checks, commands, key_commands

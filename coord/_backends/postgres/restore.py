@@ -3,8 +3,6 @@
 Until `coord move` has done so, the group's only row is its claim. The server accepts no row after a claim.
 """
 
-from __future__ import annotations
-
 from coord._backends.backup.new_group import INDEX_GAP
 from coord._backends.postgres import sql
 from coord._backends.postgres.body import Body

@@ -1,7 +1,5 @@
 """Sends a message on a non-blocking connection, and collects its results. The caller moves the bytes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import psycopg

@@ -1,7 +1,5 @@
 """Estimates the cluster time from this process's last row and its monotonic clock. Times in seconds use that clock."""
 
-from __future__ import annotations
-
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 
 #: Seconds of a request's delay that count as cluster time, and by how much it may exceed the previous request's. Longer

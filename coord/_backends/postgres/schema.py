@@ -1,7 +1,5 @@
 """The tables and functions in the database. This module does not need the driver."""
 
-from __future__ import annotations
-
 from textwrap import indent
 
 #: The result of `coord.version()`. A release refuses a schema with a higher version.

@@ -3,8 +3,6 @@
 No wall clock is trusted for this. A report names the last renewal that was seen, and is ignored if another followed.
 """
 
-from __future__ import annotations
-
 import math
 
 from coord._backends.postgres.state import LOST_SESSIONS, LogState, Renewal

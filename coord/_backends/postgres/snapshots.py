@@ -1,7 +1,5 @@
 """Stores and loads snapshots, one part per request, so that renewals continue. Other threads encode and decode them."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable
 from functools import partial

@@ -7,8 +7,6 @@ The server does not notice that a client has left while a statement waits, so ev
 settings are local to a transaction, because a pooler shares the server's session with the application.
 """
 
-from __future__ import annotations
-
 import base64
 import struct
 from collections.abc import Sequence

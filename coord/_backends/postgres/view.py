@@ -1,7 +1,5 @@
 """Serves reads from this process's copy of the state."""
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Sequence
 from functools import cached_property

@@ -7,8 +7,6 @@ revision and hold as of a log index. A copy may never reach that index, because 
 attached member is queried for the map's revision at that index. Until it responds, the copies are *in doubt*.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -3,8 +3,6 @@
 The probe sends the messages of an ordinary client, so members of every release can answer it.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import threading

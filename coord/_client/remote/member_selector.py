@@ -13,8 +13,6 @@ With a DNS name, the client also tries the addresses that the name resolves to. 
 searching, and never prefers those addresses, because they change.
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence

@@ -4,8 +4,6 @@ Most queries are read-only, so they can be retried on any member. Queries that c
 sent at most once, and the caller learns whether the query was sent. All code in this module runs on the loop thread.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from itertools import count

@@ -5,8 +5,6 @@ This module implements the parts of the `coord._consensus.machine` interface tha
 after that. Indexes refer to the group's log, so updates from different members are comparable.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 

@@ -6,8 +6,6 @@ revisions that the client knows. Changes go to a `Watch`, as on a member, or to 
 cached reads. All code in this module runs on the loop thread.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Callable
 from itertools import count

@@ -5,8 +5,6 @@ while there is no leader, unless the group has only one voter (see `coord._membe
 only differences between times are meaningful.
 """
 
-from __future__ import annotations
-
 #: Nanoseconds in a second. The replicated state and the wire count time in nanoseconds, and the API in seconds.
 NANOSECONDS = 1_000_000_000
 #: The maximum cluster time (292 years). Later timestamps are clamped, so that every time fits a signed 64-bit integer.

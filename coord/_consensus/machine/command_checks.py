@@ -4,8 +4,6 @@
 the state, so all members accept and reject the same payloads. The text of a `BadCommand` becomes part of the reply.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

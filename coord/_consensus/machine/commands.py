@@ -5,8 +5,6 @@ fields are the session, the sequence number and the low-water mark. These provid
 numbers its commands, and the low-water mark is the sequence number up to which it has received all replies.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Any

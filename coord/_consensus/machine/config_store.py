@@ -4,8 +4,6 @@ Only the thread that applies commands writes. Any thread can read without taking
 to several keys becomes visible atomically through all read methods, and a reader never goes back to an older revision.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from operator import itemgetter

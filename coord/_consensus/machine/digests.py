@@ -5,8 +5,6 @@ depend on any order, and replacing an item costs one subtraction and one additio
 sums. It detects members that have diverged (pitfall 52), but does not protect against deliberate collisions.
 """
 
-from __future__ import annotations
-
 import struct
 from hashlib import blake2b
 

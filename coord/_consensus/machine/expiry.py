@@ -1,7 +1,5 @@
 """A heap of expiry times for config keys, held locks and lock-delays. Stale entries are removed lazily."""
 
-from __future__ import annotations
-
 from heapq import heapify, heappop, heappush
 
 

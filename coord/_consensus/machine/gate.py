@@ -8,8 +8,6 @@ The wait is measured in cluster time, which never runs faster than real time, so
 `coord._member.epoch` chooses its length, and `coord._consensus.machine.gate_commands` changes the gate.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

@@ -1,7 +1,5 @@
 """Applies the commands that set the epoch or change the lock gate. Both control when locks can be granted."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from coord._consensus.machine import commands

@@ -5,8 +5,6 @@ The history is not part of the replicated state. It is not included in snapshots
 on it. A member that installed a snapshot has less history than a member that applied every entry.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from heapq import merge

@@ -8,8 +8,6 @@ knows but will not release, the revocation is marked as *delivered*. The renewal
 after one session TTL. A revocation is stored as a TTL that no renewal can replace.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from coord._consensus.machine.cluster_clock import TIME_MAX

@@ -1,7 +1,5 @@
 """Selects a bounded part of the job records without decoding any, because one job can have 100,000 of them."""
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Callable

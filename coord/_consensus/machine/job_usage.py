@@ -5,8 +5,6 @@
 The numbers follow from the keys and values, so they are not part of snapshots or of the state hash.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from coord._consensus.machine import fields

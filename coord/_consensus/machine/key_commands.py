@@ -1,7 +1,5 @@
 """Applies the commands that write to the config map: puts, deletes, renewals and transactions."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from coord._consensus.machine import commands, fields, quotas, replies

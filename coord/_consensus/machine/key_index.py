@@ -7,8 +7,6 @@ of strings, whereas a list of a million strings would add tens of milliseconds t
 Any thread may call `blocks`. All other methods are for the writer's thread only.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 from itertools import chain, islice

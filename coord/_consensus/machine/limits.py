@@ -4,8 +4,6 @@
 the valid range of each limit. The fixed bounds on commands are in `coord._consensus.machine.commands`.
 """
 
-from __future__ import annotations
-
 from dataclasses import astuple, dataclass, fields
 
 #: The bytes counted for each key in addition to the key and its value. This is its table overhead, rounded up.

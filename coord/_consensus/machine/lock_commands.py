@@ -3,8 +3,6 @@
 `apply` is only called for commands of a live session that are neither duplicates nor stale.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from coord._consensus.machine import commands, fields, replies

@@ -6,8 +6,6 @@ releases a lock also grants it to the head of its queue, so clients do not poll 
 The table does not modify sessions. A caller that removes a request must also delete it from `SessionRecord.requests`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 from operator import itemgetter
 from typing import Any, NamedTuple

@@ -4,8 +4,6 @@ A closed group accepts no new locks, waiters or two-phase commits. After the exi
 must be moved can change, so movers can copy the data at any time, even concurrently.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from coord._consensus.machine import commands, fields, replies

@@ -8,8 +8,6 @@ older than RETENTION, or when the blocks exceed BYTES_MAX. Evictions are tracked
 `covers` always give conservative answers.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 Building the row and its digest is most of the cost of a put, so this is done only for the last value of each key.
 """
 
-from __future__ import annotations
-
 from coord._consensus.machine import fields
 from coord._consensus.machine.config_store import ConfigStore
 from coord._consensus.machine.digests import record_digest

@@ -3,8 +3,6 @@
 `lock_commands` and `transaction_commands` check the limits on lock requests and transactions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from coord._consensus.machine import commands, fields, replies

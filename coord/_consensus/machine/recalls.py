@@ -5,8 +5,6 @@ process can tell whether it is in use. A request that has to wait therefore *rec
 hold, or turns it into an ordinary hold if it is in use. `coord._client.lock_cache` is the process's side.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from coord._consensus.machine.cluster_clock import NANOSECONDS

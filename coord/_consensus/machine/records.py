@@ -1,7 +1,5 @@
 """The value types for config records and changes, shared by the store, the history and readers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 All statuses are defined here. Callers of the state machine build user-facing messages from the status and its details.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 #: (status, detail, ...): integers, strings, bytes, None and tuples of these.

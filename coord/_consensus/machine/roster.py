@@ -5,8 +5,6 @@ Acceptors change through a joint roster, in which a quorum needs a majority of b
 The joint phase ends when every key has been rewritten under it, or when the roster reverts to the old acceptors.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import Any, NamedTuple
 

@@ -4,8 +4,6 @@ The leader's clock decides when a session expires, and a committed command ends 
 `coord._consensus.machine.state_machine` then removes its ephemeral keys and releases its locks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from coord._consensus.machine.commands import Command

@@ -1,7 +1,5 @@
 """The part of the state machine that the modules for commands and quotas read and modify."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from coord._consensus.machine import commands

@@ -5,8 +5,6 @@ Drivers use the state through this module. `coord._consensus.machine.commands` d
 of `store` and `locks`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgpack

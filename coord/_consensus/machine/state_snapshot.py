@@ -45,8 +45,6 @@ The order is fixed and the change history is omitted, so all members produce ide
 The reader validates every field and then the state hash.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field

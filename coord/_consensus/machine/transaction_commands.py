@@ -1,8 +1,6 @@
 """Applies the commands for two-phase commit. A decision is final, and all later commands for the transaction return
 that decision."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from coord._consensus.machine import commands, fields, key_commands, replies

@@ -1,8 +1,6 @@
 """Builds the transaction status rows that a member returns to local callers and clients. Runs on the thread that
 applies commands."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from coord._consensus.machine.shared_state import SharedState

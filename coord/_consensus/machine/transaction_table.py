@@ -9,8 +9,6 @@ closed and has no pending branches. A commit is then recorded in `CommitHistory`
 one of its branches to the prepared state.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 

@@ -6,8 +6,6 @@ NaN and the infinities, which are not portable; NaN also does not equal itself. 
 opaque bytes.
 """
 
-from __future__ import annotations
-
 import math
 from array import array
 from typing import Any

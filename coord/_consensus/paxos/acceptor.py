@@ -4,8 +4,6 @@ A missing key is treated as promised up to a ballot counter called the *floor*. 
 above its ballots and its version, so a delayed message cannot resurrect the key, and proposers need not be notified.
 """
 
-from __future__ import annotations
-
 from coord._consensus.machine.key_index import KeyIndex
 from coord._consensus.machine.limits import RECORD_OVERHEAD_BYTES
 from coord._consensus.paxos import fields, synod

@@ -6,8 +6,6 @@ transaction up to that number. Either all participants have finished that transa
 vote for it. An undecided participant therefore treats GONE as an abort.
 """
 
-from __future__ import annotations
-
 import math
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Mapping

@@ -6,8 +6,6 @@ Times are in nanoseconds. No encoded value starts with the marker, because msgpa
 caller may have no leader to get the cluster time from, so it writes a deadline of 0, and the leader fills it in.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ many messages.
 `id` identifies one round or batch of its sender. It increases across restarts and is echoed in the responses.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -6,8 +6,6 @@ when the key was created. Dropping a tombstone discards this metadata, so a batc
 floor has an unknown outcome.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Container
 from typing import Any, NamedTuple

@@ -5,8 +5,6 @@ round trip. A rejected proposer forwards its batch to the owner instead of compe
 owner does not respond. Safety never depends on which member is considered the owner.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from operator import itemgetter

@@ -1,7 +1,5 @@
 """Operations on many keys: listing them, rewriting them all for new acceptors, and dropping tombstones."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, field
 from itertools import islice

@@ -1,7 +1,5 @@
 """Paxos ballots and the two acceptor rules, shared by registers and three-phase commit."""
 
-from __future__ import annotations
-
 import struct
 
 from coord._consensus.paxos import fields

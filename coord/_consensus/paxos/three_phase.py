@@ -5,8 +5,6 @@ without having found it already accepted, and only after all participants have v
 yes never decides because of a timeout.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 

@@ -11,8 +11,6 @@ Layout, little endian::
 The CRC covers everything after the CRC field. The body has `count` entries, each a 4-byte length and a payload.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Iterable, Iterator

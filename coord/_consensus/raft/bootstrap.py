@@ -7,8 +7,6 @@ an accept request and an acceptance. A quorum is `expect` seeds, which must be m
 is every listed process.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import NamedTuple
 

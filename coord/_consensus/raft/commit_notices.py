@@ -5,8 +5,6 @@ both members a wake-up. After a single write, sending it would delay the caller'
 except for a follower on which a caller is waiting for the commit.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 

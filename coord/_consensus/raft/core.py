@@ -15,8 +15,6 @@ the state, with one module per topic: `election`, `leader`, `follower`, `followe
 Section numbers refer to the Raft paper. "Pitfall N" refers to a known bug in other systems, for which we have a test.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any

@@ -5,8 +5,6 @@ Leader stickiness is a separate rule: a voter denies its vote while it is in con
 Check-quorum, in `leader`, is the corresponding rule on the leader's side.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from coord._consensus.raft import leader, state

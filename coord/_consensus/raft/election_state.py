@@ -1,7 +1,5 @@
 """The state of a member's election timer and campaigns. The rules are in `coord._consensus.raft.election`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 

@@ -1,7 +1,5 @@
 """The follower's side of log replication: handling the leader's messages and responding to them (5.3)."""
 
-from __future__ import annotations
-
 from coord._consensus.raft import state
 from coord._consensus.raft.batch import MEMBERSHIP, Batch
 from coord._consensus.raft.membership import membership_in

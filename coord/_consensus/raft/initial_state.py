@@ -1,7 +1,5 @@
 """The state that a member starts with, before it receives any message."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """The state that a member keeps only while it is the leader. Each term starts with a new `LeaderState`."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, field
 

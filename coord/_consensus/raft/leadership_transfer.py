@@ -5,8 +5,6 @@ campaign immediately. The request contains the last log index, so appending one 
 (pitfall 32).
 """
 
-from __future__ import annotations
-
 from coord._consensus.raft.batch import NOOP, encode_entry
 from coord._consensus.raft.leader_state import LeaderState
 from coord._consensus.raft.messages import TimeoutNow, TransferRefused

@@ -1,7 +1,5 @@
 """The in-memory Raft log, which holds the batches after a base index and tracks how many of them are on disk."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Sequence
 

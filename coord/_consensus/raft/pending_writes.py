@@ -1,7 +1,5 @@
 """Changes to a member's durable state that are not on disk yet. `RaftState` collects them into `Persist` commands."""
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """The leader's replication state for one follower: matched entries, the next entry to send, and appends in flight."""
 
-from __future__ import annotations
-
 from collections import deque
 
 #: The leader sends one append at a time to find the last index at which the logs match.

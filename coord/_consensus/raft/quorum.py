@@ -5,8 +5,6 @@ During joint consensus, both sets of voters must agree. The smaller of their two
 won in both sets.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence, Set
 
 WON, LOST, PENDING = "won", "lost", "pending"

@@ -7,8 +7,6 @@ consequences. Reads that arrived before that moment are confirmed. A quorum was 
 reads, no other leader can be elected for the minimum election timeout after that moment (pitfalls 32 to 34).
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import deque
 

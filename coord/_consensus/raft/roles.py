@@ -10,8 +10,6 @@ A sole voter passes through PRE_CANDIDATE immediately, and the target of a leade
 restarts as a follower (pitfall 6).
 """
 
-from __future__ import annotations
-
 FOLLOWER = "follower"
 PRE_CANDIDATE = "pre-candidate"
 CANDIDATE = "candidate"

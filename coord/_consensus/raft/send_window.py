@@ -8,8 +8,6 @@ It also applies to the commands of a client on another machine, and to the respo
 evidence of a loss. Proposals and chunks have retry timers, which wait about 3 s while bulk data is in flight.
 """
 
-from __future__ import annotations
-
 import math
 
 #: This many bytes take 66 ms at 1 Mbit/s, the slowest supported link. Less data needs no flow control, and is cheap to

@@ -1,7 +1,5 @@
 """Verifies the identity of each message's sender, and checks that this member still belongs to the group."""
 
-from __future__ import annotations
-
 from coord._consensus.raft import election, state
 from coord._consensus.raft.leader_state import LeaderState
 from coord._consensus.raft.membership import ANY, Membership, placeholder_of

@@ -1,8 +1,6 @@
 """Settings of the Raft core. Times are in seconds and sizes in bytes. `coord.options` validates user-supplied
 values."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, fields
 
 

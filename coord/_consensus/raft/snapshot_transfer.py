@@ -7,8 +7,6 @@ produce identical bytes. So any member with the same snapshot can serve it, and 
 sender adapts the chunks' size to the link, and the driver reads and writes the files.
 """
 
-from __future__ import annotations
-
 import math
 
 from coord._consensus.raft import follower

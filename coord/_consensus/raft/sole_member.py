@@ -4,8 +4,6 @@ The driver calls `next_batch`, stores the result, and calls `commit`, with no ot
 the same state as after `propose`, `take` and `persisted`.
 """
 
-from __future__ import annotations
-
 from coord._consensus.raft.batch import COMMANDS, Batch, make_batch
 from coord._consensus.raft.send_window import BATCH_BYTES
 from coord._consensus.raft.state import RaftState

@@ -1,7 +1,5 @@
 """State of transfers in progress: leadership transfers, snapshots being pulled, and snapshot chunks being served."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from coord._consensus.raft.messages import SnapshotMeta, SnapshotPull

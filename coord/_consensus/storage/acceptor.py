@@ -6,8 +6,6 @@ The snapshot is never sent to another member, because a member that installed it
     magic 8 | format version 2 | number of the last write in it 8 | (length 4 | piece)... | crc32 4
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Iterable, Sequence

@@ -3,8 +3,6 @@
 Term, vote and entries share one stream, so one sync covers all three and they cannot be reordered (pitfall 4).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Protocol

@@ -3,8 +3,6 @@
 The file contains a magic number, a CRC and the record.
 """
 
-from __future__ import annotations
-
 import zlib
 
 from coord._consensus.raft.bootstrap import RECORD_BYTES_MAX, BootstrapRecord, read_bootstrap_record

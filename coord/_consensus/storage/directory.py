@@ -5,8 +5,6 @@ directory. It prevents a member from starting on another member's log, and a mem
 mistaken for its predecessor (pitfalls 46 and 50).
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import struct

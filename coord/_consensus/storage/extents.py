@@ -1,7 +1,5 @@
 """References to parts of the log that recovery has verified but left on disk."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from coord._consensus.raft.batch import Batch

@@ -7,8 +7,6 @@ An existing file cannot be reopened for writing. It can only be read, renamed or
 full disk would then kill the application's process with a signal instead of raising an error.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import threading

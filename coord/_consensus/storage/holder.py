@@ -1,7 +1,5 @@
 """Finds the process that has locked a data directory, and tells an operator what to do if its member is silent."""
 
-from __future__ import annotations
-
 import os
 
 from coord._consensus.storage.directory import LOCK, is_locked

@@ -4,8 +4,6 @@ The file is a sequence of incarnations. It needs no checksum, because a damaged 
 that is absent from the file only prevents an automatic recovery.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from coord._consensus.storage.directory import DataDirectory

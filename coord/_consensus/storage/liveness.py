@@ -5,8 +5,6 @@ started. A process ID is not enough either: exec keeps the ID, and a restarted c
 differently. The kernel releases these locks when the process exits, calls exec or closes the file.
 """
 
-from __future__ import annotations
-
 import os
 import random
 from collections.abc import Container, Iterator

@@ -1,7 +1,5 @@
 """Detects that files which the member's next start needs were deleted, emptied or replaced while it runs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

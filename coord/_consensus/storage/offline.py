@@ -4,8 +4,6 @@ Each change takes effect atomically, with one rename. After an interruption the 
 its new state, so a member never starts on a partial result.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable, Iterator, Sequence
 

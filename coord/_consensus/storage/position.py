@@ -4,8 +4,6 @@ The member records the inode of the directory's lock file, which differs in a co
 restore in place sets back. Neither is synced: the record protects running processes, and none survives a power failure.
 """
 
-from __future__ import annotations
-
 import os
 
 from coord._host.ownership import LOCK, keep_owner

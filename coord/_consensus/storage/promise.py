@@ -3,8 +3,6 @@
 The file contains a magic number, a CRC and the fields of the promise.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from typing import NamedTuple

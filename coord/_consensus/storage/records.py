@@ -28,8 +28,6 @@ The body of an ACCEPTOR record is an 8-byte number followed by data. From the fi
 version 2.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Callable, Collection, Iterator, Sequence

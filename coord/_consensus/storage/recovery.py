@@ -8,8 +8,6 @@ acknowledged entry, so it is reported as corruption and never truncated. One cas
 before a crash are corrupted, no later record states that they were durable, and they are treated as a torn tail.
 """
 
-from __future__ import annotations
-
 import struct
 from bisect import bisect_right
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ The directory itself stays, because the workers of the host keep their sockets a
 writes a marker. The next process that locks the directory renames the data, and repeats that if it was interrupted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from coord._consensus.storage import acceptor, snapshots

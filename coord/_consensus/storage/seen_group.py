@@ -4,8 +4,6 @@ Such a host must not help to bootstrap another group, even after a restart: the 
 on the volume of a machine that DNS does not list yet. The file is therefore never deleted.
 """
 
-from __future__ import annotations
-
 from coord._consensus.storage.files import Files
 
 SEEN_GROUP = "seen-group"

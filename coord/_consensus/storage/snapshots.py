@@ -15,8 +15,6 @@ contains, so no separate metadata can get out of step. Files are never reopened 
 download continues in a new part file. When the download finishes, the earlier parts are copied into the last one.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import hashlib

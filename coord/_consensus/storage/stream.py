@@ -4,8 +4,6 @@ Each storage uses a `StreamEnd` to validate writes before they reach the disk, a
 the next segment.
 """
 
-from __future__ import annotations
-
 from coord._consensus.raft.messages import HardState, Persist
 
 

@@ -7,8 +7,6 @@ disk makes the kernel drop written pages, whereas a file's size cannot fall whil
 See "Lock commands without a sync" in docs/internals/design.md, whose rules the comments cite.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from enum import Enum, auto
 

@@ -3,8 +3,6 @@
 If such a member restarts without its log, the group replaces it with a new member.
 """
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import threading

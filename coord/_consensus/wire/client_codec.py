@@ -13,8 +13,6 @@ carries commands or the value of a register. Decoding creates only the objects t
 small frame cannot expand into many objects.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Callable
 from dataclasses import dataclass, fields

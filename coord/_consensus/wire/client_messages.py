@@ -20,8 +20,6 @@ A member can therefore lose all of its state for a client. To move to another me
 starts a new stream, and restarts its watches from their current positions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any

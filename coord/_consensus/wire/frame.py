@@ -14,8 +14,6 @@ Frames name their recipient because ZeroMQ reconnects to any process that listen
 heartbeat's commit index is only valid for one follower's log (pitfall 17), so no other follower may act on it.
 """
 
-from __future__ import annotations
-
 import hashlib
 import struct
 import zlib

@@ -3,8 +3,6 @@
 The two codecs define the frames and validate their senders. They write every frame with a `FrameTemplate`.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 

@@ -4,8 +4,6 @@
 that header. Their length, checksum and fields are still checked.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgpack

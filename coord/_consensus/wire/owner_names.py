@@ -4,8 +4,6 @@ A client ends its owner string with a tag that is derived from its public key. E
 key a session belongs to, without any replicated state.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 

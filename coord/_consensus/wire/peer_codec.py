@@ -8,8 +8,6 @@ tail. The CRC covers everything except itself and an Append's batches. Each batc
 computes once and each follower verifies once, so no bytes are checksummed twice.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 `coord._consensus.wire.peer_codec` encodes them, together with Raft's messages in `coord._consensus.raft.messages`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import IntEnum

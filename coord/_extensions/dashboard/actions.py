@@ -1,7 +1,5 @@
 """Validates and performs the actions of the dashboard, with the operations of the `coord` command."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from datetime import datetime

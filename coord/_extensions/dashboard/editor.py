@@ -3,8 +3,6 @@
 Values and revisions travel as strings, because JavaScript rounds large integers and cannot distinguish 1 from 1.0.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from contextlib import suppress

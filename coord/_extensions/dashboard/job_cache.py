@@ -1,7 +1,5 @@
 """Shares one listing of the jobs between all viewers in a process, and limits the time spent on it."""
 
-from __future__ import annotations
-
 import json
 import math
 import threading

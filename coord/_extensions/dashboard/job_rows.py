@@ -1,7 +1,5 @@
 """Formats jobs for `jobs.json` and `job.json`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from coord._consensus.names import item_of

@@ -4,8 +4,6 @@ A run normally holds the job's lock exclusively. With `lock_per_key`, it holds t
 lock of its key. The two modes therefore exclude each other, whichever release a worker runs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator
 from contextlib import suppress
 from functools import partial

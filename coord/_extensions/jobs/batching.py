@@ -1,7 +1,5 @@
 """Combines the transactions of runs that are due together, so that they share log entries."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """One check of a schedule, on its own thread. A check that gets the job's lock also runs the job."""
 
-from __future__ import annotations
-
 import math
 import threading
 from collections.abc import Callable

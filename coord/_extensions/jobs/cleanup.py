@@ -4,8 +4,6 @@ A job with short periods adds records faster than they expire. In addition, TTLs
 barely advances if short-lived processes run the group's only member.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Callable
 from itertools import batched

@@ -1,7 +1,5 @@
 """The `JobSource` of the dashboard and of `coord status`, which must work even if some values are malformed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import Any

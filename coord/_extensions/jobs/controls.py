@@ -3,8 +3,6 @@
 `coord._extensions.jobs.once.Job` documents them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container
 from datetime import datetime, timedelta, tzinfo
 from functools import partial

@@ -4,8 +4,6 @@ Each run may open a database connection, and PostgreSQL accepts 100 by default. 
 forever or wait for each other: it may delay a run, but must not cost it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from coord._extensions.jobs.plan import Jitter

@@ -1,7 +1,5 @@
 """Warns about a run that its worker never ended, and that is not repeated."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from coord._consensus.names import shown_job

@@ -1,7 +1,5 @@
 """Lets `coord._extensions.jobs.listing` list all jobs repeatedly, without decoding their whole history each time."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 from operator import attrgetter

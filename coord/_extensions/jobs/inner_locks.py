@@ -4,8 +4,6 @@ A cancellation releases only the job's own lock. The other locks still protect c
 not release them. Later runs may then skip their work, and count as successes.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from coord._client.loop import Loop

@@ -5,8 +5,6 @@ the hold, so a worker that was paused beyond its lease cannot record anything. `
 what is recorded.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import threading

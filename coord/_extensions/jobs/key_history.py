@@ -1,7 +1,5 @@
 """Detects when a job's key function returns a period key that was already used for an earlier period."""
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import Any
 

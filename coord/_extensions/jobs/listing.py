@@ -3,8 +3,6 @@
 `coord._reporting.job_index` and `coord._reporting.schedule_index` read a local copy of the state instead.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from difflib import get_close_matches

@@ -3,8 +3,6 @@
 All functions block until the group responds. `by` names the person or process that asked.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from itertools import batched
 from typing import NamedTuple

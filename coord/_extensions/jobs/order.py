@@ -4,8 +4,6 @@ The order may delay a run, but must not cost it: every delay ends within the *wi
 the run. A worker cannot know how many of the workers before it are frozen.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 #: Workers are ordered by their *penalty*, and then by a hash. A failed run gives its worker a penalty above all others,

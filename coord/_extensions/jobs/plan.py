@@ -3,8 +3,6 @@
 This module does no I/O and reads no clock. All times are Unix timestamps from this process's wall clock.
 """
 
-from __future__ import annotations
-
 import hashlib
 import math
 from collections.abc import Callable, Iterable

@@ -3,8 +3,6 @@
 All code in this module runs on the loop's thread.
 """
 
-from __future__ import annotations
-
 import hashlib
 import math
 from collections.abc import Callable, Iterator, Mapping

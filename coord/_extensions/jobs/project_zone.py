@@ -1,7 +1,5 @@
 """Refuses a cron expression without `tz` if its author may have meant the time zone of the process or its framework."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta, tzinfo
 

@@ -3,8 +3,6 @@
 The library and `coord once run` share this module.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from contextlib import suppress
 from functools import cache

@@ -1,7 +1,5 @@
 """The outcomes, defaults and argument checks of jobs, shared by the library and `coord once`."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime

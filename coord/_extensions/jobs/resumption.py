@@ -4,8 +4,6 @@ The attempt still counts if its record is unchanged once the locks are held agai
 started that period. `RunLosses` decides whether the attempt may have skipped work instead.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress

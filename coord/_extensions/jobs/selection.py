@@ -1,7 +1,5 @@
 """Reads a part of the job records. `coord._consensus.machine.job_selection` defines the selections."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Protocol, runtime_checkable
 

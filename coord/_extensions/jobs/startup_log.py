@@ -1,7 +1,5 @@
 """Logs the time zone and the next due time of new schedules, so that a wrong zone is noticed before the first run."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from itertools import islice
 

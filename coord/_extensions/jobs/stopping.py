@@ -1,7 +1,5 @@
 """The jobs' part of a stop: closes the timer, waits for the runs, and logs those that remain."""
 
-from __future__ import annotations
-
 import threading
 from collections import Counter
 

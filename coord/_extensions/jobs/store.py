@@ -3,8 +3,6 @@
 `coord.cli.connection.job_store` implements it on a command's control connection.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable
 from contextlib import suppress

@@ -5,8 +5,6 @@ next run, so its success is stored in a config key of its own. Data of 0.3.0 has
 was advanced after each success.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Starts the short-lived threads of jobs and schedules."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 from coord._client.loop import Loop

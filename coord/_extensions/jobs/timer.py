@@ -12,8 +12,6 @@ Unless stated otherwise, this code runs on the loop's thread. All threads and cl
 virtual time too.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from contextlib import suppress

@@ -4,8 +4,6 @@ A *trigger* is a config key that all serving workers watch. One worker replaces 
 that starts the run, so a trigger runs at most once. The requester then polls the run's record.
 """
 
-from __future__ import annotations
-
 import math
 from contextlib import suppress
 from datetime import datetime

@@ -9,8 +9,6 @@ while it cannot start a run, for example because its event loop is blocked. If t
 leader goes first, and its standbys start no run.
 """
 
-from __future__ import annotations
-
 import math
 from enum import Enum, auto
 from typing import NamedTuple

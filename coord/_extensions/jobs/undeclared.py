@@ -4,8 +4,6 @@ Neither a TTL nor `renewed` can measure that, because both also age while everyt
 counts each hour that begins while it is serving. The count is in the timetable's key, so it adds up across restarts.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 

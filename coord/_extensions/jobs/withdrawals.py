@@ -1,7 +1,5 @@
 """Deletes the keys of withdrawn timetables that no other worker declares. They would otherwise become overdue."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

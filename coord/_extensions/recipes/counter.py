@@ -1,7 +1,5 @@
 """`coordinator.counter(...)`: a shared counter that any process can increment."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

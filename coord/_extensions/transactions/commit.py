@@ -5,8 +5,6 @@ and after the group has rejected it. While the outcome is unknown, it leaves pre
 an interrupt, it first asks the group for the outcome.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """Runs the application's commit hooks, such as Django's `on_commit` functions, at the very end of a transaction."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import ExitStack
 

@@ -6,8 +6,6 @@ some connections belong to their thread, and the application would get back a co
 transaction's ID is logged first, and a call that has been seen to hang is not repeated.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from enum import Enum, auto

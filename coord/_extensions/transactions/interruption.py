@@ -1,7 +1,5 @@
 """Postpones the first interrupt of a commit, so that the commit can finish its prepared branches."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from coord._platform.interrupts import interrupt_in

@@ -3,8 +3,6 @@
 Acknowledgements are delayed briefly, so that many transactions share one log entry.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import deque
 from collections.abc import Sequence

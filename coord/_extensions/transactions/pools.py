@@ -3,8 +3,6 @@
 Closing a pooled connection would permanently use up one of the pool's slots.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

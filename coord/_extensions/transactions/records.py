@@ -1,7 +1,5 @@
 """Queries the group's transaction records, and asks the group to decide transactions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass

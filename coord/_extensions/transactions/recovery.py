@@ -5,8 +5,6 @@ Any number of resolvers can run concurrently, even alongside a transaction coord
 period and the lock avoid duplicate work, but correctness does not depend on them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """Implements `coordinator.transactions`, which registers resources for recovery and resolves in-doubt transactions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import replace

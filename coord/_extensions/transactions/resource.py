@@ -1,7 +1,5 @@
 """Opens, checks and releases connections to a registered resource, using the application's `connect` function."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The retry policy of `run_transaction`, shared by threads and asyncio tasks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from coord._extensions.transactions.participants.driver_errors import is_transient

@@ -1,7 +1,5 @@
 """The transaction coordinator's side of a three-phase commit: `coordinator.transaction(protocol="3pc")`."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Sequence
 from datetime import timedelta

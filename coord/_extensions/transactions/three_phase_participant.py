@@ -4,8 +4,6 @@ Transaction coordinators send work to this member. This module runs the work, an
 branches.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from contextlib import ExitStack

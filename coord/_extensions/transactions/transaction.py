@@ -1,7 +1,5 @@
 """The transaction object that `coordinator.transaction()` returns."""
 
-from __future__ import annotations
-
 import os
 import sys
 import weakref

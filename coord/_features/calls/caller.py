@@ -1,7 +1,5 @@
 """The request path shared by all handles: the caller's thread sends a request, waits, and interprets the response."""
 
-from __future__ import annotations
-
 import math
 import os
 import threading

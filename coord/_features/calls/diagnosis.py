@@ -1,7 +1,5 @@
 """Fetches the attached member's problem while a client's calls are stuck, so that errors can name it."""
 
-from __future__ import annotations
-
 import json
 from typing import cast
 

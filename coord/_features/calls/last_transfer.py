@@ -1,7 +1,5 @@
 """Detects a job that may have returned early because of an election's transfer. Such a run does not count."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from coord._features.calls.caller import Caller, CallerVar

@@ -1,7 +1,5 @@
 """What a task reads from the config map, and whether its event loop can afford to do that itself."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import accumulate
 from typing import Any

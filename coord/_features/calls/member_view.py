@@ -1,7 +1,5 @@
 """A member's view of its group: the local copy, and the operations that need Raft or Paxos."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import cached_property, partial
 

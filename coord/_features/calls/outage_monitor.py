@@ -1,7 +1,5 @@
 """Decides when a running coordinator has an outage that its user should know about."""
 
-from __future__ import annotations
-
 import math
 import weakref
 from functools import partial

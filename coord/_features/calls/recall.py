@@ -1,7 +1,5 @@
 """Finds out whether a cached lock is in use, which only the process that caches it knows."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from coord._client.view import LockFacts

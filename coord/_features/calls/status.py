@@ -1,7 +1,5 @@
 """The public data classes that describe the status of a group and its members."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

@@ -7,8 +7,6 @@ task. A driver that is interrupted closes the generator, which then withdraws it
 These are hot paths. A thread waits without yielding, and no generator returns a value, which would cost an exception.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator
 from dataclasses import dataclass
 from functools import partial

@@ -1,7 +1,5 @@
 """Refuses a write that was meant to be part of the transaction whose `with` block it is in."""
 
-from __future__ import annotations
-
 import os
 import weakref
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A local copy of the keys under a prefix, which survives refusals. All code runs on the loop's thread."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 

@@ -4,8 +4,6 @@ JSON has no bytes, so they are written as `{"$bytes": "BASE64"}`. A dict that lo
 in front of its key, and loses it again when it is read.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import re

@@ -3,8 +3,6 @@
 Decoding a million keys takes seconds, so the GIL is yielded between chunks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from itertools import batched
 from types import MappingProxyType

@@ -1,7 +1,5 @@
 """The part of the config map that belongs to coord."""
 
-from __future__ import annotations
-
 #: The prefix of coord's own keys, including those of jobs and recipes.
 OWN_PREFIX = "coord/"
 

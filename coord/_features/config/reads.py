@@ -3,8 +3,6 @@
 coord's own reads use `Caller.config_as_of` instead, and choose their consistency for each read.
 """
 
-from __future__ import annotations
-
 import math
 import os
 from collections.abc import Callable, Iterator

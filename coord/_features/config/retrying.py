@@ -1,7 +1,5 @@
 """Opens a subscription in the background, after an outage has made the first attempt fail."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """Writes settings for `coord import` and the dashboard's editor."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from coord._consensus.machine.values import decode_value

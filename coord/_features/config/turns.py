@@ -5,8 +5,6 @@ only saves attempts, and correctness depends on revisions alone. It therefore ta
 costs at most a conflict, or one wait of `STALL_SECONDS`.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Hashable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The lock at which processes queue to update a contested key. `turns` has the queue within each process."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from contextlib import closing
 from typing import Any

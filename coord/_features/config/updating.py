@@ -1,7 +1,5 @@
 """Calls the function of an `update`, of a key or of a register."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from copy import copy
 from typing import Any

@@ -1,7 +1,5 @@
 """Opens watches, runs their callbacks, and resumes them in a forked child."""
 
-from __future__ import annotations
-
 import math
 import threading
 import weakref

@@ -14,8 +14,6 @@ thread then takes one of three paths:
     _lose_term        The lease or the hold has ended. After the tasks, `HoldState.lapse` frees any remaining hold.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 from collections.abc import Callable, Iterator

@@ -3,8 +3,6 @@
 The docstrings of `Election`, its `run` and `lead`, `Shards.on_assigned` and `leader_only` state these rules for users.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum, Flag, auto
 

@@ -4,8 +4,6 @@
 behaviour common to all holds.
 """
 
-from __future__ import annotations
-
 import threading
 import weakref
 from collections import deque

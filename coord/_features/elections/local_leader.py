@@ -4,8 +4,6 @@ Names cannot show where a process runs, because containers may have the same nam
 Workers already hold one in their data directory. Clients have no such directory, so they hold a `ProcessLock`.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Sequence
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 A process that stayed a candidate after a manual run would eventually lead, and then start no scheduled run.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 

@@ -6,8 +6,6 @@ its hooks from finished blocks. Hooks are not simply dropped at the end of a blo
 imported declares them only once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field

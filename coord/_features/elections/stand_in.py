@@ -1,7 +1,5 @@
 """Makes the candidate that `leader_only` has created yield to the application's own candidates."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from typing import Protocol

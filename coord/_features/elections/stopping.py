@@ -1,7 +1,5 @@
 """The elections' part of a stop."""
 
-from __future__ import annotations
-
 from coord._client.stop_state import StopPhase
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.elections.candidate import Candidate, begin_close_all

@@ -4,8 +4,6 @@ A term's *tasks* are its calls of hooks or of a shard function, and the body of 
 of `leader_only` functions.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 from collections.abc import Callable

@@ -4,8 +4,6 @@ Only a failure is written, so healthy work costs nothing. Readers infer a recove
 That also holds if the work was removed. No retry delay depends on a record.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 from contextlib import suppress

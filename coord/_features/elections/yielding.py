@@ -3,8 +3,6 @@
 The result of each call decides, and not the declaration, because a decorator or a lambda can hide a generator function.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import AsyncGenerator, Callable, Generator
 from contextlib import aclosing, asynccontextmanager, closing, contextmanager

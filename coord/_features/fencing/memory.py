@@ -1,7 +1,5 @@
 """Stores fencing tokens in the memory of this process."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Stores fencing tokens in a database table, through any DB-API 2 connection."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, closing

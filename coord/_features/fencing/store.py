@@ -1,7 +1,5 @@
 """The interface between a `FenceGuard` and the storage for its tokens."""
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager
 from typing import Any, NoReturn, Protocol
 

@@ -1,7 +1,5 @@
 """The interface through which a plugin shows locks and jobs the application's own database transactions."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from coord._consensus.names import shown_lock

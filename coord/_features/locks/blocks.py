@@ -4,8 +4,6 @@ Several blocks can be open on one handle, and the arguments of `__exit__` do not
 does (see `coord._platform.scopes`). No mutex guards the registry, because finalizers and signal handlers use it too.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import threading

@@ -1,7 +1,5 @@
 """`@coordinator.locked(...)`: holds a lock during each call of a function."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import timedelta
 from typing import Any

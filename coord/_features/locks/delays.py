@@ -1,7 +1,5 @@
 """The lock-delay of locks, elections, jobs and shards: its limits and its default."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from coord._client.loop import Loop

@@ -1,7 +1,5 @@
 """`Lock.describe`: the holders and waiters of a lock, and why a handle cannot acquire it now."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from coord._client.view import LockFacts

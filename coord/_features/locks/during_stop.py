@@ -3,8 +3,6 @@
 Inside a block, a call that ends only with the coordinator would otherwise make the stop wait for itself.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """The view of a `Lock` for the modules that `Lock` itself imports."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 

@@ -4,8 +4,6 @@ A hold is valid as long as its session's lease and, if it has a TTL, its own lea
 with the clock, so a hold expires on time even if no message arrives and no other thread runs.
 """
 
-from __future__ import annotations
-
 import math
 import os
 from collections import deque

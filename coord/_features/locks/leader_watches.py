@@ -7,8 +7,6 @@ The error skips the code after the loop, so it comes only once the subscription 
 still end by itself: at its next regular event, at an awaited reply, or because another thread closes the subscription.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from contextlib import ExitStack

@@ -4,8 +4,6 @@ Neither stops the thread that a task was awaiting, so the hold must outlast the 
 calls. This module does not import asyncio, because synchronous stops use it too.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from concurrent import futures

@@ -4,8 +4,6 @@ Python cannot stop a thread. Without this, the function would get the lock later
 need no such check, because they are cancelled. `coord._features.running.lost_terms` ends a former leader's other calls.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from contextlib import closing

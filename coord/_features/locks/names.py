@@ -1,7 +1,5 @@
 """The names of locks. Every form of a lock shortens a name in the same way, so that the forms exclude each other."""
 
-from __future__ import annotations
-
 import hashlib
 from contextlib import suppress
 

@@ -4,8 +4,6 @@
 one, because it could never end.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from coord._client.lock_request import WAITING

@@ -16,8 +16,6 @@ Any task may resume a suspended async generator, so the wait for a block inside 
 `aclose` that starts during the stop.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 from collections.abc import Iterator

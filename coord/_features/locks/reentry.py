@@ -8,8 +8,6 @@ No mutex is used, because a finalizer may end a keeper on any thread. Each side 
 the other's, and a second release does nothing.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable, Generator

@@ -1,7 +1,5 @@
 """`coordinator.check_sequencer(...)`: checks whether the hold that a `Hold.sequencer` names is still valid."""
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 

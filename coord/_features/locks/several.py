@@ -4,8 +4,6 @@ Each lock is an ordinary lock with a block of its own, so stops, transactions an
 any other. This module adds the order, the common timeout, and the release of a partial acquisition.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Explains why a lock was not granted in time."""
 
-from __future__ import annotations
-
 from coord._features.calls.caller import Caller
 from coord.errors import LockTimeout
 

@@ -1,7 +1,5 @@
 """The interface through which a stop ends background work, without knowing its kind."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from coord._client.stop_state import StopPhase

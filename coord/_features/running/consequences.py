@@ -4,8 +4,6 @@ coord cannot tell whether code has finished or has given up. It knows only wheth
 tests/real/locks/test_seen_losses.py has the same rules as a table of calls.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from enum import Enum, auto
 

@@ -4,8 +4,6 @@ A `with` block of a lock is not listed, because a generator can move it to anoth
 `coord._features.locks.blocks`.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

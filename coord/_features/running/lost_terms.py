@@ -5,8 +5,6 @@ handles an exception, is cleaning up, so its calls keep their timeouts. `coord._
 waits of such a function.
 """
 
-from __future__ import annotations
-
 import math
 import sys
 from collections.abc import Callable

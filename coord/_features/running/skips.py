@@ -1,7 +1,5 @@
 """Records whether a decorator has skipped its function, so that a job above it does not count that as a success."""
 
-from __future__ import annotations
-
 import math
 
 from coord._features.running.recording import record_guard

@@ -14,8 +14,6 @@ be waiting for the main thread to end. If one of the private hooks in `exit_thre
 executors, or a session is left to expire.
 """
 
-from __future__ import annotations
-
 import atexit
 import os
 import signal

@@ -7,8 +7,6 @@ when it expires, or as soon as a member on the same machine finds that the proce
 Signal handlers and several threads may stop one coordinator, so every step is idempotent.
 """
 
-from __future__ import annotations
-
 import math
 import os
 from abc import abstractmethod

@@ -1,7 +1,5 @@
 """Logs the code that delays a stop, or that is still running after it."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from coord._features.calls.caller import Caller

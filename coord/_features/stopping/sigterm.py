@@ -4,8 +4,6 @@ The process still ends by that signal, as it would without coord, so neither `fi
 Raising SystemExit instead would leave the process alive for as long as any other thread runs.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

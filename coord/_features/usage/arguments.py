@@ -1,7 +1,5 @@
 """Argument checks shared by several handles and commands. This module has very few imports."""
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 

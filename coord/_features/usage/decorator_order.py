@@ -3,8 +3,6 @@
 A function that is both guarded and registered runs without its guard. Either can come first.
 """
 
-from __future__ import annotations
-
 from contextlib import AsyncContextDecorator, ContextDecorator, suppress
 from inspect import isasyncgenfunction, isbuiltin, isclass, isgeneratorfunction
 from typing import Any

@@ -1,7 +1,5 @@
 """Errors that lead from a common wrong guess at the API to the right spelling. Type checkers still reject the guess."""
 
-from __future__ import annotations
-
 from annotationlib import Format
 from collections.abc import Callable
 from functools import partial, update_wrapper, wraps

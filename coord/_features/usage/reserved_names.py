@@ -3,8 +3,6 @@
 Such a name is not rejected, because an error would lock users out of the data that is stored under it.
 """
 
-from __future__ import annotations
-
 from typing import Literal
 
 from coord._consensus.names import NameKind, parse_election, parse_job, parse_lock

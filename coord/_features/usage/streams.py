@@ -5,8 +5,6 @@ generator in a task of the request. If the client leaves, it closes neither, so 
 garbage collection. coord must not release the lock, because other code may still continue the generator.
 """
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from enum import Enum, auto
 from typing import Any, NamedTuple

@@ -4,8 +4,6 @@ Session renewals queue behind this data. Clients do not acknowledge responses, s
 bulk data. See `RECEIPTS` for the messages. The connection is ordered, so a receipt covers all earlier data.
 """
 
-from __future__ import annotations
-
 from coord._consensus.raft.send_window import BULK_BYTES, client_window
 from coord._consensus.wire.client_messages import RECEIPTS, HolderUpdate
 

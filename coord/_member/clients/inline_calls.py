@@ -4,8 +4,6 @@ The response is sent over the connection that the request arrived on. In all oth
 like any other command or query. The client's side is in `coord._client.remote.inline_calls`.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from coord._consensus.machine import command_checks, commands, fields, replies

@@ -4,8 +4,6 @@ A notice is written to a dedicated socket before any reply, event or grant revea
 socket empty therefore knows that its remembered answers are current. See `coord._features.calls.local_reads`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Protocol
 

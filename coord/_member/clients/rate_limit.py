@@ -5,8 +5,6 @@ responses is slowed down but loses nothing, however busy it is. A client that do
 frames are dropped unread. One client therefore cannot delay the others for more than a moment.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 

@@ -14,8 +14,6 @@ Positions (`WatchPosition`) are defined in `coord._consensus.wire.client_message
 `coord._client.remote.subscriptions`.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable
 from functools import partial

@@ -1,7 +1,5 @@
 """Builds the `Welcome` message, which describes the group and the member's settings to a client."""
 
-from __future__ import annotations
-
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.commands import HANDED_OVER
 from coord._consensus.wire.client_codec import ADDRESS_BYTES_MAX

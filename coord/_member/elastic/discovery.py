@@ -4,8 +4,6 @@ DNS may list hundreds of addresses, so a process queries only a few unknown addr
 only the leader. A process that has seen the group records that fact, and never takes part in a bootstrap afterwards.
 """
 
-from __future__ import annotations
-
 import math
 
 from coord._consensus.wire.frame import Identity, group_hash, same_cluster

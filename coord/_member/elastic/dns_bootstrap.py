@@ -9,8 +9,6 @@ forever. A membership is therefore abandoned once a majority of its members has 
 for a long time.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Collection, Mapping

@@ -4,8 +4,6 @@ A member that has disappeared from DNS was deleted. A member that has never appe
 vote, so its absence proves nothing.
 """
 
-from __future__ import annotations
-
 from coord._consensus.raft.membership import ANY, Membership
 from coord._member.seed_list import SeedList
 from coord._member.seeds import Seeds

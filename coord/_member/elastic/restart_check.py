@@ -11,8 +11,6 @@ A sole voter never waits. If a majority restarts together while a listed host is
 the whole timeout, which is 30 s by default.
 """
 
-from __future__ import annotations
-
 import math
 
 from coord._consensus.wire.frame import Identity, same_cluster

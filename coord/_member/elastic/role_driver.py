@@ -3,8 +3,6 @@
 Each decision is made from the current state, so a step that is rejected or lost is simply chosen again.
 """
 
-from __future__ import annotations
-
 from coord._consensus.raft.membership import DEMOTE, PROMOTE, MemberChange, MemberRecord, Membership, placeholder_name
 from coord._consensus.raft.progress import Progress
 from coord._logs.logs import Log

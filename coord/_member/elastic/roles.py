@@ -7,8 +7,6 @@ The voter count falls below its earlier value only because a voter leaves cleanl
 Removing dead voters without successors would shrink the quorum unnoticed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import IntEnum
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Limits the size of an elastic group, and tracks the spare hosts that are waiting to join it."""
 
-from __future__ import annotations
-
 from coord._member.elastic.roles import EXTRA_MEMBERS
 from coord._member.seeds import Seeds
 from coord._member.state import ReplicaState

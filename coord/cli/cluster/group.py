@@ -1,7 +1,5 @@
 """`coord members`, `leader`, `history` and `transfer`: query a group's members and leader, or transfer leadership."""
 
-from __future__ import annotations
-
 import argparse
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`coord keygen`: generates a CURVE key for one process or for a whole group."""
 
-from __future__ import annotations
-
 import argparse
 import os
 

@@ -1,7 +1,5 @@
 """`coord member`: changes the membership of a running group, or checks whether a member can be stopped."""
 
-from __future__ import annotations
-
 import argparse
 
 from coord.cli.cluster.ok_to_stop import ok_to_stop

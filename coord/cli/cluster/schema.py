@@ -1,7 +1,5 @@
 """`coord schema`: prints the SQL that prepares a PostgreSQL database."""
 
-from __future__ import annotations
-
 import argparse
 
 from coord._backends.control.errors import OK, USAGE, CommandError

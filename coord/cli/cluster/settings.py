@@ -1,7 +1,5 @@
 """The flags of `coord node` and `coord doctor`. `coord._backends.settings` reads the variables and the TOML file."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Mapping
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Formats the replies that `coord status` prints: the problems, the members and the elections."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Runs a command's operations in its own process, on a client of the group or on the files of a stopped member."""
 
-from __future__ import annotations
-
 import os
 import random
 import socket

@@ -3,8 +3,6 @@
 The directory is neither locked nor changed, so a member can start there at any moment.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import closing, suppress
 from dataclasses import dataclass

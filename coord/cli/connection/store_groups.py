@@ -4,8 +4,6 @@ Members reject a wrong group name, but a client of a store creates that group. S
 an ordinary client, and any other command reports that it has created a group.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from contextlib import closing, suppress

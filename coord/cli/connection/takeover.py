@@ -3,8 +3,6 @@
 The storage modules are imported only when needed, so that a command for a running member starts quickly.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import time

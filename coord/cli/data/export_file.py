@@ -1,7 +1,5 @@
 """The file format of `coord export` and `coord import`: a JSON object that maps each key to its value."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from json import JSONDecodeError, detect_encoding

@@ -1,7 +1,5 @@
 """`coord delete --prefix`: deletes any number of keys, in as many transactions as they need."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Iterator, Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """`coord register get`, `set`, `ls` and `forget`: read, write and list registers, and delete decisions."""
 
-from __future__ import annotations
-
 import argparse
 
 from coord._backends.control.client import MARGIN_SECONDS

@@ -1,7 +1,5 @@
 """`coord txn ls`, `show` and `resolve`: inspect and resolve in-doubt two-phase commits."""
 
-from __future__ import annotations
-
 import argparse
 from typing import Any
 

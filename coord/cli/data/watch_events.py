@@ -1,7 +1,5 @@
 """The events of `coord watch`, which continue without a gap when the member moves to another worker."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """`coord demo`: runs the demo in a temporary directory, and leaves no process or file behind."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

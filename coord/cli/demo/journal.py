@@ -1,7 +1,5 @@
 """The journal in which a worker of `coord demo` records what it does, as one line of JSON for each entry."""
 
-from __future__ import annotations
-
 import json
 import threading
 from pathlib import Path

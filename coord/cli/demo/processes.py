@@ -1,7 +1,5 @@
 """Starts, kills and stops the worker processes of `coord demo`, sends them commands, and reads their journals."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

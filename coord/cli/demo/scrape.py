@@ -1,7 +1,5 @@
 """Fetches the metrics that `coord demo` shows."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from http.client import HTTPConnection, HTTPException
 

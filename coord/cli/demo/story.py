@@ -1,7 +1,5 @@
 """The steps of `coord demo`, and the timeline that it prints about them."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable

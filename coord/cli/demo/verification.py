@@ -1,7 +1,5 @@
 """Finds violations of coord's guarantees in the journals of the workers of `coord demo`."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from itertools import pairwise

@@ -4,8 +4,6 @@ It reads commands from stdin. At the end of that input, the demo has finished or
 removes the demo's files.
 """
 
-from __future__ import annotations
-
 import os
 import queue
 import shutil

@@ -3,8 +3,6 @@
 The load comes from a `coord.connect` client in this process. `coord.cli.diagnostics.load` generates and measures it.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import threading

@@ -4,8 +4,6 @@
 the findings.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import math
 import os

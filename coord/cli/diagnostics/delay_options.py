@@ -1,7 +1,5 @@
 """Computes the options with which a group works despite slow disks, CPUs or links."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import replace
 

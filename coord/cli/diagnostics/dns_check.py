@@ -1,7 +1,5 @@
 """The DNS check of `coord doctor`: DNS must list every running member, and have enough addresses to bootstrap."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from coord._backends.discovery import LOOPBACK_SEEDS_REMEDY, family_of, local_address

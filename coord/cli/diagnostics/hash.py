@@ -7,8 +7,6 @@ member knows the hashes of all members. A member that is queried directly also r
 diverged.
 """
 
-from __future__ import annotations
-
 import argparse
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence

@@ -7,8 +7,6 @@ stall as users experience it.
 The scripts in `benchmarks/` also use this module, and add more workloads, the processes, other systems and output.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import math

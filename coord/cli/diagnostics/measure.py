@@ -3,8 +3,6 @@
 Every measurement has a time limit and cleans up after itself. `coord.cli.diagnostics.checks` evaluates the results.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

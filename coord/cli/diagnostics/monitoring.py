@@ -1,7 +1,5 @@
 """`coord monitoring`: prints configuration files for Prometheus and Grafana."""
 
-from __future__ import annotations
-
 import json
 
 from coord._backends.control.errors import OK

@@ -1,7 +1,5 @@
 """Presents the group's problems as findings of `coord doctor`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The checks of `coord doctor` that show why a member cannot start. They neither lock nor change its directory."""
 
-from __future__ import annotations
-
 import os
 from contextlib import closing, suppress
 from dataclasses import replace

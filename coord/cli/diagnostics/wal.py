@@ -3,8 +3,6 @@
 It validates the log with `coord._consensus.storage.recovery`, as a member does at startup.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

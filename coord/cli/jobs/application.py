@@ -1,7 +1,5 @@
 """Imports the application that `coord worker` runs."""
 
-from __future__ import annotations
-
 import difflib
 import importlib
 import inspect

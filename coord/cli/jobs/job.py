@@ -3,8 +3,6 @@
 `coord._extensions.jobs` implements the operations.
 """
 
-from __future__ import annotations
-
 import argparse
 import getpass
 import math

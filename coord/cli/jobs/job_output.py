@@ -1,7 +1,5 @@
 """Formats jobs and their attempts for `coord job`. Times are shown in this machine's time zone."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from typing import Any

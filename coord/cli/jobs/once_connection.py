@@ -1,7 +1,5 @@
 """Connects `coord once run` to its group. If the group's only member is stopped, the command runs that member."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import time

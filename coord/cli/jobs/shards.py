@@ -3,8 +3,6 @@
 It only reads config keys and locks, so the member need not know about shards, and may be stopped.
 """
 
-from __future__ import annotations
-
 import argparse
 from typing import Any
 

@@ -3,8 +3,6 @@
 Unlike the library, this command owns its process, so it installs signal handlers and log handlers.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import io

@@ -10,8 +10,6 @@ command, but not its descendants, as soon as this process exits.
 `coord.cli.locks.supervisor` decides when a command may run.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import math

@@ -4,8 +4,6 @@ Orphaned processes become children of PID 1, and remain zombies until it reaps t
 cannot reap all children, because that would consume the exit status that it is waiting for.
 """
 
-from __future__ import annotations
-
 import sys
 
 from coord._platform.posix import os, signal

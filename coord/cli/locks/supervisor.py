@@ -8,8 +8,6 @@ only after the command has exited.
 This module must not block while a command is running. `coord.cli.locks.child` starts and kills the command.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import math

@@ -1,7 +1,5 @@
 """`coord snapshot save` and `restore` for a group in PostgreSQL."""
 
-from __future__ import annotations
-
 import argparse
 from contextlib import closing
 from dataclasses import replace

@@ -9,8 +9,6 @@ destination. After the handover, the claim arbitrates.
 destination.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

@@ -1,7 +1,5 @@
 """The etcd operations of `coord move`: reserve the group's namespace, copy the keys, and open it to clients."""
 
-from __future__ import annotations
-
 import argparse
 import math
 from collections.abc import Sequence

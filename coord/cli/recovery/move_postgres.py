@@ -1,7 +1,5 @@
 """The PostgreSQL operations of `coord move`. One transaction replaces the claim with the old group's whole state."""
 
-from __future__ import annotations
-
 import argparse
 
 from coord._backends.control.errors import USAGE, CommandError

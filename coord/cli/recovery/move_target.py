@@ -4,8 +4,6 @@ A claim keeps clients out until the data has arrived. Every write requires the c
 therefore idempotent, and have no effect once the group is open or a later attempt has started.
 """
 
-from __future__ import annotations
-
 import json
 import secrets
 from abc import ABC, abstractmethod

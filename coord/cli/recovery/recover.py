@@ -1,7 +1,5 @@
 """`coord recover --force-new-cluster`: creates a new group from a surviving member of an old one."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

@@ -3,8 +3,6 @@
 A roster of acceptors does not prove that. A read also creates one.
 """
 
-from __future__ import annotations
-
 from coord._backends.control.client import MARGIN_SECONDS, ControlClient
 from coord._backends.control.errors import CommandError
 from coord._consensus.machine.roster import Roster

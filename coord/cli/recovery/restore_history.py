@@ -1,7 +1,5 @@
 """Numbers the groups that are restored from one backup, so that they never share an identity or a token."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

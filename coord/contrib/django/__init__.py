@@ -16,8 +16,6 @@ An exclusive lock that a thread releases inside `atomic()` stays held until the 
 run inside `atomic()` raises ConfigurationError. See `until_commit` of `Coordinator.lock`.
 """
 
-from __future__ import annotations
-
 import os
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Shows Django's `atomic()` blocks to locks and jobs. See `coord._features.locks.app_transactions`."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from contextvars import ContextVar

@@ -1,7 +1,5 @@
 """Closes the database connections that are used outside a request, which Django would leave open."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator, MutableMapping
 from concurrent.futures import Executor
 from contextlib import contextmanager

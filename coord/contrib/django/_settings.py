@@ -1,7 +1,5 @@
 """Creates the coordinator that Django's settings describe."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -1,7 +1,5 @@
 """The app that INSTALLED_APPS names."""
 
-from __future__ import annotations
-
 from django.apps import AppConfig
 from django.utils.module_loading import autodiscover_modules
 

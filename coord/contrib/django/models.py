@@ -3,8 +3,6 @@
 The app has no migrations package, so it adds no table and no pending migration.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.db import models

@@ -4,8 +4,6 @@ Viewing needs the permission "coord_contrib.view_dashboard". "coord_contrib.oper
 With `{"settings": PREFIX}` as the third argument of `path`, "coord_contrib.edit_settings" allows editing those keys.
 """
 
-from __future__ import annotations
-
 import re
 from functools import cache
 from typing import Any

@@ -1,7 +1,5 @@
 """How the worker of an elastic group's host finds a member, and which group it follows."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

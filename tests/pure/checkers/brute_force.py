@@ -4,8 +4,6 @@ Writes get increasing revisions. A write that returned a revision keeps it. Any 
 those of its neighbours that agrees with what reads returned. Lock tokens are assigned in the same way.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 
 from coord.testing.history import CONFLICT, FAILED, GET, HOLDER, LOOK, OK, UNKNOWN, Found, Operation

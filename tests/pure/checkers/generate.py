@@ -1,7 +1,5 @@
 """Generates random histories of a correct group, and injects known anomalies into them."""
 
-from __future__ import annotations
-
 import copy
 import heapq
 import random

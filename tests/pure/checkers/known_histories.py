@@ -5,8 +5,6 @@ verdict of the search if it differs. `changes:` gives the log if it is known, an
 The operations follow in the format of `pure.checkers.text`.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from coord.testing.history import Change, Operation

@@ -3,8 +3,6 @@
 `COORD_CHECKER_HISTORIES=10000` compares so many of each kind.
 """
 
-from __future__ import annotations
-
 import os
 import random
 from collections import Counter

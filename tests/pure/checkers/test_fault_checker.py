@@ -1,7 +1,5 @@
 """The checker of the fault runs accepts a correct history, and rejects each kind of violation."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Histories of a correct group pass every check, and each injected anomaly is reported by name."""
 
-from __future__ import annotations
-
 import pytest
 
 from coord.testing.linearizability import LINEARIZABLE, VIOLATION, check, check_config

@@ -1,7 +1,5 @@
 """Recording, saving and loading histories."""
 
-from __future__ import annotations
-
 import json
 import threading
 from pathlib import Path

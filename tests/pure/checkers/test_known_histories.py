@@ -1,7 +1,5 @@
 """The checkers return the expected verdict for each hand-written history."""
 
-from __future__ import annotations
-
 import pytest
 
 from coord.testing.linearizability import VIOLATION, check, check_config

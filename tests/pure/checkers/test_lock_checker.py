@@ -1,7 +1,5 @@
 """The checker of the lock campaigns accepts a correct scenario, and rejects each kind of violation."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The lock checker, on hand-written histories and on random ones that are compared with trying every order."""
 
-from __future__ import annotations
-
 import os
 import random
 from collections import Counter

@@ -1,7 +1,5 @@
 """The checkers of the membership campaigns accept correct runs, and reject each kind of violation."""
 
-from __future__ import annotations
-
 import copy
 import json
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The checkers of the runs with pods accept correct histories and reject each kind of violation."""
 
-from __future__ import annotations
-
 import pytest
 
 from real.elastic import pod_history

@@ -1,7 +1,5 @@
 """The checker of process histories accepts correct histories, and rejects each kind of violation."""
 
-from __future__ import annotations
-
 import pytest
 
 from real.member.history import History

@@ -1,7 +1,5 @@
 """Each check of the table of promises accepts a correct journal and rejects a wrong one."""
 
-from __future__ import annotations
-
 import pytest
 
 from real.promises import checker

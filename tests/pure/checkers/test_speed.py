@@ -1,7 +1,5 @@
 """The checkers scale to long histories. Work is counted in steps, because time depends on the machine."""
 
-from __future__ import annotations
-
 import pytest
 
 from coord.testing.history import Found, Operation

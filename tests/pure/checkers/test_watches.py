@@ -1,7 +1,5 @@
 """The watch checker, on hand-written cases and on random logs with omitted, duplicated or swapped events."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

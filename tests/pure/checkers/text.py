@@ -11,8 +11,6 @@
 Changes of the log: `5 k=1, 6 no k`.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Reads the command's settings from flags, variables and files."""
 
-from __future__ import annotations
-
 import argparse
 
 from coord._backends.settings import Settings

@@ -1,7 +1,5 @@
 """`coord demo` finds each kind of violation in its workers' journals, and none in those of a correct run."""
 
-from __future__ import annotations
-
 from coord.cli.demo.journal import Entry
 from coord.cli.demo.verification import find_violations
 

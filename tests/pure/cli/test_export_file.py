@@ -1,7 +1,5 @@
 """The file format of `coord export` and `coord import`."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import pytest

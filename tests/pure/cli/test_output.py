@@ -1,7 +1,5 @@
 """Tables, JSON and text as commands print them."""
 
-from __future__ import annotations
-
 import argparse
 import json
 

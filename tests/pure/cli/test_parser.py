@@ -1,7 +1,5 @@
 """The command line: `--`, paths, and usage errors."""
 
-from __future__ import annotations
-
 import argparse
 import shlex
 

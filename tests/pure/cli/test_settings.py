@@ -1,7 +1,5 @@
 """The sources of the settings of `coord node`, and their validation."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

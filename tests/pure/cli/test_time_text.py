@@ -1,7 +1,5 @@
 """The spellings of durations and times in flags and settings, including those that the command prints."""
 
-from __future__ import annotations
-
 import argparse
 import time
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """`coord wal dump` and `coord wal verify` show a log and detect corruption without changing any file."""
 
-from __future__ import annotations
-
 import argparse
 import json
 from pathlib import Path

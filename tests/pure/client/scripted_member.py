@@ -1,7 +1,5 @@
 """A client's engine in virtual time, attached to a member whose messages the test writes."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """A node's internal counters."""
 
-from __future__ import annotations
-
 import pytest
 
 from coord._client.counters import BOUNDS, RECENT_MAX, Counters, Durations, NotableEvent

@@ -1,7 +1,5 @@
 """A client's engine, message by message, against a scripted member in virtual time."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

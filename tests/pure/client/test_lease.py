@@ -1,7 +1,5 @@
 """The validity and renewal times of a session's lease."""
 
-from __future__ import annotations
-
 import math
 import random
 

@@ -3,8 +3,6 @@
 The replica is a fake that the test controls. The numbering, the state machine and the lease are real.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """The order and timing in which a client tries members, and its error if none is reachable."""
 
-from __future__ import annotations
-
 import random
 from itertools import pairwise
 

@@ -1,7 +1,5 @@
 """A client with a DNS name follows the answer while it searches for a member, and sends no queries otherwise."""
 
-from __future__ import annotations
-
 import random
 
 from coord._client.remote.member_selector import BACKOFF_MAX, STAGGER, MemberSelector

@@ -1,7 +1,5 @@
 """`Numbering` and `Outbox` deliver in order and exactly once, despite losses, duplicates and leader changes."""
 
-from __future__ import annotations
-
 import itertools
 import random
 import threading

@@ -1,7 +1,5 @@
 """A client's queries are answered once, retried only if idempotent, and limited in number."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import coord

@@ -1,7 +1,5 @@
 """A client's watches deliver in order and without gaps, despite lost, duplicated or late messages."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The partial reads and the wake-up rule of locks on etcd, checked against the grant rule on whole locks."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from base64 import b64decode

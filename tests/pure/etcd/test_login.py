@@ -1,7 +1,5 @@
 """When a client of etcd logs in, and with which credentials."""
 
-from __future__ import annotations
-
 import math
 import os
 import threading

@@ -1,7 +1,5 @@
 """How often and how thoroughly a session on etcd is renewed."""
 
-from __future__ import annotations
-
 from coord._backends.etcd.feeds import CHECK_SECONDS
 from coord._backends.etcd.renewal_schedule import RenewalSchedule
 from coord.options import Options

@@ -1,7 +1,5 @@
 """Backoff and bounds of the etcd back end's retry loops."""
 
-from __future__ import annotations
-
 import pytest
 
 from coord._backends.etcd.retry import ATTEMPTS_MAX, ConflictRetries, backoff

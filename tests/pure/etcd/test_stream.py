@@ -1,7 +1,5 @@
 """Decoding the HTTP response to a watch request from pieces of any size."""
 
-from __future__ import annotations
-
 import pytest
 
 from coord._backends.etcd import stream

@@ -1,7 +1,5 @@
 """Argument binding under the decorators, and the checks of functions and their results."""
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import functools

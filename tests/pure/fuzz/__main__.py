@@ -6,8 +6,6 @@ fix.
 An input fails if it raises an undocumented exception, or exceeds the time or memory in `bounds.py`.
 """
 
-from __future__ import annotations
-
 import argparse
 import importlib
 import logging

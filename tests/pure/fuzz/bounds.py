@@ -1,7 +1,5 @@
 """Limits on the time and memory that one input may cost. Exceeding them harms the application and the group."""
 
-from __future__ import annotations
-
 import resource
 import sys
 import time

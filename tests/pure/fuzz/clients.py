@@ -4,8 +4,6 @@ The bytes select messages and commands from the golden samples, and replace some
 and applied immediately. The final state must survive a snapshot and a restore.
 """
 
-from __future__ import annotations
-
 import random
 import struct
 from dataclasses import replace

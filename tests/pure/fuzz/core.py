@@ -5,8 +5,6 @@ and decoded first, so the core sees only what a decoder accepts, and each respon
 restarts from its disk.
 """
 
-from __future__ import annotations
-
 import struct
 from dataclasses import replace
 

@@ -4,8 +4,6 @@ The first byte selects the decoder, and whether lengths and checksums are repair
 would do.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 

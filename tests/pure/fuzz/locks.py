@@ -3,8 +3,6 @@
 The bytes make the choices of a random history, which consists mostly of lock commands.
 """
 
-from __future__ import annotations
-
 import random
 from itertools import takewhile
 

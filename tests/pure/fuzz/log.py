@@ -5,8 +5,6 @@ record numbers are repaired first. Corruption is caught by the first checksum, b
 further.
 """
 
-from __future__ import annotations
-
 import random
 import struct
 import zlib

@@ -4,8 +4,6 @@ The first byte selects whether the rest is a state or a whole snapshot file, and
 first.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 import struct

@@ -4,8 +4,6 @@ A target is a module in this directory. Its `run` takes bytes and raises on any 
 returns the initial inputs.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from support.checkout import ROOT

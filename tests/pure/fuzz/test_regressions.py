@@ -1,7 +1,5 @@
 """Readable regression tests for bugs that the fuzzer found."""
 
-from __future__ import annotations
-
 import pytest
 
 from coord._consensus.raft.membership import ADD, REPLACE, MemberChange

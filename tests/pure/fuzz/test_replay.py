@@ -1,7 +1,5 @@
 """Runs every fuzzing target on its seeds, its corpus, and a few mutations of both. Does not need atheris."""
 
-from __future__ import annotations
-
 import importlib
 import random
 

@@ -1,7 +1,5 @@
 """One sample of each message between a client and a member, with every field different from its default."""
 
-from __future__ import annotations
-
 from coord._consensus.machine import replies
 from coord._consensus.raft.batch import encode_entry
 from coord._consensus.wire.client_messages import (

@@ -3,8 +3,6 @@
 To record a release, run this file with that release installed: `python pickled.py > pickles/RELEASE.txt`.
 """
 
-from __future__ import annotations
-
 import pickle
 
 import coord

@@ -4,8 +4,6 @@ The golden files contain these samples, and must decode to them. The samples of 
 `pure.wire.samples`.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator
 from dataclasses import dataclass, replace

@@ -4,8 +4,6 @@ Any change of a format fails this test. If the format is unreleased, run `pytest
 the diff. The files of a released version never change: add files for a new version. See CONTRIBUTING.md.
 """
 
-from __future__ import annotations
-
 import socket
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Pickles of every release since 0.3.0 load with their values, and new pickles use only public names."""
 
-from __future__ import annotations
-
 import dataclasses
 import pickle
 import typing

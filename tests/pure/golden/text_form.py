@@ -1,7 +1,5 @@
 """The text form of the golden files, and the comparison of a file with today's encoding."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 HERE = Path(__file__).parent

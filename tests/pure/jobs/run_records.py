@@ -3,8 +3,6 @@
 This program must also run with 0.8.0, which produced `run_records_0_8_0.txt`. See `test_run_records.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

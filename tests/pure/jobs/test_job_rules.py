@@ -1,7 +1,5 @@
 """The rules of `once`, on a dict in place of the config map."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A long traceback is stored as whole lines."""
 
-from __future__ import annotations
-
 import traceback
 from collections.abc import Callable
 

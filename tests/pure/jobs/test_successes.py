@@ -1,7 +1,5 @@
 """`last_success` with stored values that a wrong clock, a full quota or another writer has left."""
 
-from __future__ import annotations
-
 from coord._extensions.jobs import rules, successes
 from coord._extensions.jobs.records import record_path
 from coord._records.job_keys import backfill_path

@@ -1,7 +1,5 @@
 """Builds state machines from commands, and corrupts their snapshots."""
 
-from __future__ import annotations
-
 from coord._consensus.machine import commands
 from coord._consensus.machine.state_machine import Machine
 

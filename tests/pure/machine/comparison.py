@@ -1,7 +1,5 @@
 """Applies the same entries to the state machine and to the reference model, and compares the results."""
 
-from __future__ import annotations
-
 import hashlib
 import random
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Random histories of commands, including the invalid commands that buggy members might commit."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Hypothesis strategies for histories of the state machine."""
 
-from __future__ import annotations
-
 import random
 
 import msgpack

@@ -1,7 +1,5 @@
 """A state machine with a few sessions, for tests that send it lock commands."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from coord._consensus.machine import commands, replies

@@ -1,7 +1,5 @@
 """The real lock table in the form of `reference_locks.Locks.view`, for comparison."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from coord._consensus.machine.lock_table import LockTable

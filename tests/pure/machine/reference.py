@@ -4,8 +4,6 @@ It is deliberately slow and literal. It takes commands as tuples of (name, field
 with the real machine.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from pure.machine.reference_locks import Locks

@@ -3,8 +3,6 @@
 It is deliberately slow and literal, and shares only the reply codes with the real table.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 OK, QUOTA = 0, 6

@@ -3,8 +3,6 @@
 As a script, it answers each JSON line with a JSON line until its input ends.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import sys

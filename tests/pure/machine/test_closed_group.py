@@ -1,7 +1,5 @@
 """The commands that a group accepts and refuses after a move to another back end has closed it."""
 
-from __future__ import annotations
-
 import msgpack
 import pytest
 

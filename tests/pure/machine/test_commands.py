@@ -1,7 +1,5 @@
 """Encoding, decoding and rejecting commands. The log may contain arbitrary bytes."""
 
-from __future__ import annotations
-
 import random
 import tracemalloc
 from dataclasses import fields

@@ -1,7 +1,5 @@
 """The config store: consistent reads from other threads, the key index, frozen views, and key expiry."""
 
-from __future__ import annotations
-
 import random
 import sys
 import threading

@@ -1,7 +1,5 @@
 """The fast path for plain puts and the general path produce equal states after every entry."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator, Sequence
 from typing import Any

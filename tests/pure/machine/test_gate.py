@@ -1,7 +1,5 @@
 """The lock gate of an elastic group: the wait before the first grant, its length, and the limit on TTLs."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The change history from which a watch resumes, and its limits."""
 
-from __future__ import annotations
-
 import random
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial

@@ -1,7 +1,5 @@
 """Holds with a TTL in the replicated state, and how their holders compute the expiry."""
 
-from __future__ import annotations
-
 from itertools import permutations
 
 import msgpack

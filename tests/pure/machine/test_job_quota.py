@@ -1,7 +1,5 @@
 """From protocol version 3, the keys of jobs and those of the application have separate quotas."""
 
-from __future__ import annotations
-
 import itertools
 import random
 

@@ -1,7 +1,5 @@
 """Renewing a key, deleting a prefix and comparing a value, with intents, snapshots, caches and permissions."""
 
-from __future__ import annotations
-
 import msgpack
 import pytest
 

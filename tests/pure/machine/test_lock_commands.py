@@ -1,7 +1,5 @@
 """The lock commands, one rule at a time. `test_lock_table` checks their combinations."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -3,8 +3,6 @@
 `test_lock_commands` tests the individual commands.
 """
 
-from __future__ import annotations
-
 import random
 import sys
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Remembered commits: their size, their eviction, and what the group still proves afterwards."""
 
-from __future__ import annotations
-
 import random
 
 import msgpack

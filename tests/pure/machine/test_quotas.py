@@ -1,7 +1,5 @@
 """The commands that a full group still accepts, before and from protocol version 3."""
 
-from __future__ import annotations
-
 import pytest
 
 from coord._consensus.machine import commands, replies

@@ -1,7 +1,5 @@
 """Compares the machine with the reference on random histories, and with itself after a snapshot and restore."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

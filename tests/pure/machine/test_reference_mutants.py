@@ -1,7 +1,5 @@
 """The comparison with the reference model catches bugs in revocation and cached locks, and so does its fuzz target."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -4,8 +4,6 @@
 corrupt commands. `tests/real/machine/test_determinism` repeats them in other processes.
 """
 
-from __future__ import annotations
-
 from hypothesis import given, settings
 from hypothesis import strategies as st
 

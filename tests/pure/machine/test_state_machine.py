@@ -1,7 +1,5 @@
 """The commands of the state machine, one rule at a time. `test_reference` checks their combinations."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

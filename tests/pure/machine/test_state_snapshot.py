@@ -1,7 +1,5 @@
 """Snapshots are restored completely or rejected, are equal on all members, and reach watches as changes."""
 
-from __future__ import annotations
-
 import random
 import struct
 from collections.abc import Callable, Iterator

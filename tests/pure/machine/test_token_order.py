@@ -1,7 +1,5 @@
 """Fencing tokens rise from each group to its successor, whichever protocol version each of them uses."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import pytest

@@ -1,7 +1,5 @@
 """Two-phase commit in the replicated state: what is refused, what a snapshot keeps, and who may take part."""
 
-from __future__ import annotations
-
 from itertools import permutations
 
 import msgpack

@@ -1,7 +1,5 @@
 """The value codec round-trips a value exactly, or rejects it with the path to the invalid part."""
 
-from __future__ import annotations
-
 import enum
 import math
 import random

@@ -1,7 +1,5 @@
 """A client that lists keys page by page sees a single revision, even while the map changes."""
 
-from __future__ import annotations
-
 import random
 from types import SimpleNamespace
 from typing import Any

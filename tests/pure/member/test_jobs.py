@@ -1,7 +1,5 @@
 """Job summaries: the history that records carry forward, and a member's summary of all records of a job."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The time after which a member probes a silent leader scales with the options."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """The rate limit on a client's frames."""
 
-from __future__ import annotations
-
 from coord._member.clients.rate_limit import (
     BAD_FRAME,
     BURST_FRAMES,

@@ -1,7 +1,5 @@
 """A member counts each invalid frame once, changes no state because of it, and keeps working."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The series that the collector exports. No failure of a node breaks the application's own metrics page."""
 
-from __future__ import annotations
-
 import gc
 import inspect
 import weakref

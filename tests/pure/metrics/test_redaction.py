@@ -1,7 +1,5 @@
 """Without a login, a stored error shows only its exception's type or coord's own reason."""
 
-from __future__ import annotations
-
 import subprocess
 from urllib.error import HTTPError
 

@@ -1,7 +1,5 @@
 """Passwords are masked in the errors that coord stores and shows."""
 
-from __future__ import annotations
-
 import pytest
 
 from coord._extensions.jobs import rules

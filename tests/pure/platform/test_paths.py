@@ -1,7 +1,5 @@
 """`~` in path settings."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

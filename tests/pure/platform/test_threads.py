@@ -1,7 +1,5 @@
 """`LoopFuture` behaves like a `concurrent.futures.Future` for any number of waiters, whenever they start to wait."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The private names of the standard library that coord uses still behave as coord expects."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Applies the table in the docstring of `who_serves` to every combination of facts, and compares it with `decide`."""
 
-from __future__ import annotations
-
 import re
 from itertools import product
 from typing import get_args

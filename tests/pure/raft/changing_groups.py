@@ -1,7 +1,5 @@
 """Groups of Raft cores for the tests of membership changes."""
 
-from __future__ import annotations
-
 from coord._consensus.raft.membership import (
     MemberChange,
 )

@@ -1,7 +1,5 @@
 """Forges nearly valid Raft messages, and checks the member that receives them."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any

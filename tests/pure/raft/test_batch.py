@@ -1,7 +1,5 @@
 """Batches round-trip through their encoding, and invalid bytes are rejected."""
 
-from __future__ import annotations
-
 import struct
 import zlib
 

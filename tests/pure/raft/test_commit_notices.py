@@ -1,7 +1,5 @@
 """Followers learn of a commit with the next append, or after a short delay if there is none."""
 
-from __future__ import annotations
-
 from coord._consensus.machine.commands import WINDOW
 from coord._consensus.raft.batch import encode_entry
 from coord._consensus.raft.messages import (

@@ -1,7 +1,5 @@
 """Guarantees of the Raft core that are not covered by a numbered pitfall."""
 
-from __future__ import annotations
-
 from coord._consensus.raft.batch import encode_entry
 from coord._consensus.raft.messages import (
     Append,

@@ -1,7 +1,5 @@
 """A follower that a forwarded write does not need gets it a little later, unless something waits for that follower."""
 
-from __future__ import annotations
-
 import pytest
 
 from coord._consensus.raft.batch import encode_entry

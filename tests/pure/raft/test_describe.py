@@ -1,7 +1,5 @@
 """The trace notation covers every message and command."""
 
-from __future__ import annotations
-
 from typing import get_args
 
 from coord._consensus.raft.messages import Command

@@ -4,8 +4,6 @@ A field may have any value that the wire format allows. Hypothesis draws arbitra
 forger draws values close to the member's own, which reach more branches.
 """
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The in-memory Raft log, compared with a plain list of entries."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The in-memory Raft log, compared with a plain list of entries over random sequences of operations."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import settings
 from hypothesis import strategies as st

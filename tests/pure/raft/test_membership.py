@@ -1,7 +1,5 @@
 """Memberships, their encoding, and their history along the log."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Membership changes: joint consensus, learners, replacing lost disks, and refusals (dissertation, chapter 4)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -3,8 +3,6 @@
 A strict xfail marks a known defect, and gives the reason.
 """
 
-from __future__ import annotations
-
 import errno
 from dataclasses import replace
 from typing import Any

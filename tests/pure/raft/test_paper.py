@@ -1,7 +1,5 @@
 """Section 5 of the Raft paper, with one test for each testable statement."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """Pitfalls 1 to 12: elections and terms. Each test fails if the core has that bug."""
 
-from __future__ import annotations
-
 import pytest
 
 from coord._consensus.raft.messages import (

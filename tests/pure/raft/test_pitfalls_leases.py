@@ -1,7 +1,5 @@
 """Pitfalls 30 to 35: reads, leases and leadership transfer. Each test fails if the core has that bug."""
 
-from __future__ import annotations
-
 import pytest
 
 from coord._consensus.raft.membership import membership_of

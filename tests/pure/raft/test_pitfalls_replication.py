@@ -1,7 +1,5 @@
 """Pitfalls 13 to 25: replication and membership. Each test fails if the core has that bug."""
 
-from __future__ import annotations
-
 import pytest
 
 from coord._consensus.raft.batch import MEMBERSHIP, NOOP, encode_entry, make_batch

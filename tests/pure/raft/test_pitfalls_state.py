@@ -1,7 +1,5 @@
 """The pitfalls from 36 to 54 that concern the Raft core: persistence, identity, snapshots and proposals."""
 
-from __future__ import annotations
-
 import pytest
 
 from coord._consensus.raft.batch import encode_entry

@@ -1,7 +1,5 @@
 """A member of negative priority leads only while the others need the entries that it has."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The leader's view of one follower."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """Quorum arithmetic, compared with a naive reference algorithm (pitfall 18)."""
 
-from __future__ import annotations
-
 import random
 from itertools import combinations
 

@@ -4,8 +4,6 @@
 of a leader's last contact with a majority.
 """
 
-from __future__ import annotations
-
 import math
 from itertools import combinations, permutations, product
 

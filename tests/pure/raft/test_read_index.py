@@ -1,7 +1,5 @@
 """Heartbeat rounds, and the linearizable reads that wait for them."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

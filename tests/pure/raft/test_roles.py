@@ -1,7 +1,5 @@
 """Every allowed role transition occurs, and every other transition fails an assertion."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

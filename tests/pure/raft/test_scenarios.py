@@ -4,8 +4,6 @@ A line "a -> b ..." is a delivered message, and "LOST" marks a dropped one. The 
 receiver's reaction. After an intended change, run `pytest --rewrite` and review the diff.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Snapshot transfer: the choice of source, the rate, and replication meanwhile (pitfalls 26 and 53)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import pairwise
 

@@ -1,7 +1,5 @@
 """The round of a read on the leader goes only to the fastest follower, unless that follower is slow to respond."""
 
-from __future__ import annotations
-
 import pytest
 
 from coord._consensus.raft.messages import AppendResponse, Heartbeat, HeartbeatResponse

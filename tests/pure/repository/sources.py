@@ -1,7 +1,5 @@
 """The repository's Python files, with their cached texts and syntax trees."""
 
-from __future__ import annotations
-
 import ast
 import gc
 from collections.abc import Iterator

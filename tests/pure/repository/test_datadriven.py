@@ -1,7 +1,5 @@
 """The golden-file runner itself."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

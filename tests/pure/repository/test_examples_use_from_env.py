@@ -4,8 +4,6 @@ The other entry points ignore the variables of a deployment. A reader who copies
 separate group on each host, and so several holders of each lock.
 """
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -4,8 +4,6 @@ The scan has no type information. It misses a name that a class in the same modu
 private name of a third-party or indirect base class.
 """
 
-from __future__ import annotations
-
 import ast
 import inspect
 import pkgutil

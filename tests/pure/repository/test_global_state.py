@@ -1,7 +1,5 @@
 """coord does not disturb state that the whole process shares."""
 
-from __future__ import annotations
-
 import re
 
 from support.checkout import ROOT

@@ -1,7 +1,5 @@
 """Rules for the source tree: no import cycles, no I/O in the core, and no forbidden constructs."""
 
-from __future__ import annotations
-
 import ast
 import configparser
 import io

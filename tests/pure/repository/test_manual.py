@@ -1,7 +1,5 @@
 """The internals pages, CONTRIBUTING.md, the table of formats and the generated API reference match the source."""
 
-from __future__ import annotations
-
 import ast
 import re
 import runpy

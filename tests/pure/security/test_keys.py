@@ -1,7 +1,5 @@
 """Parsing the list of allowed keys never widens a permission."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

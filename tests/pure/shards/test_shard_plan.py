@@ -1,7 +1,5 @@
 """`plan` is even and moves the fewest items: in random histories, and compared with an exhaustive search."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections import Counter

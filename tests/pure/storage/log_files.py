@@ -1,7 +1,5 @@
 """Finds the segments and records of a log on a simulated disk, and cuts that disk's power."""
 
-from __future__ import annotations
-
 from coord._consensus.storage.records import SEGMENT_HEADER_BYTES, read_record, read_segment_header
 from coord.testing.memory_disk import MemoryDisk
 from support.disk_faults import crash_states

@@ -1,7 +1,5 @@
 """The acceptor's writes and snapshot: no crash point loses one that was durable, and no damage goes unnoticed."""
 
-from __future__ import annotations
-
 import pytest
 
 from coord._consensus.storage import records

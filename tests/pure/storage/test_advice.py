@@ -1,7 +1,5 @@
 """The remedy for lost data fits the deployment that a member's settings describe."""
 
-from __future__ import annotations
-
 import pytest
 
 from coord._backends.member_config import MemberConfig, configured_deployment

@@ -1,7 +1,5 @@
 """Minimal regression tests for bugs that the crash-point runner found."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

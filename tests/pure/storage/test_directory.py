@@ -1,7 +1,5 @@
 """The identity of a data directory, and its lock against other processes."""
 
-from __future__ import annotations
-
 import errno
 import os
 from pathlib import Path

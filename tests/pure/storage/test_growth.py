@@ -1,7 +1,5 @@
 """The log's files grow with use, and the reserve grows with them."""
 
-from __future__ import annotations
-
 import pytest
 
 from coord._consensus.storage import wal

@@ -1,7 +1,5 @@
 """A clean stop takes a final snapshot if that is worthwhile, and if it delays or endangers nothing else."""
 
-from __future__ import annotations
-
 import errno
 from types import SimpleNamespace
 from typing import Any

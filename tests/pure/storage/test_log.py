@@ -1,7 +1,5 @@
 """The log on disk: reading back writes, deleting old segments, and distinguishing corruption from a torn tail."""
 
-from __future__ import annotations
-
 import errno
 import random
 import threading

@@ -1,7 +1,5 @@
 """The in-memory disk loses exactly the data that a real disk may lose in a crash."""
 
-from __future__ import annotations
-
 import errno
 import os
 import random

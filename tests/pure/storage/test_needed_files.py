@@ -1,7 +1,5 @@
 """A storage notices the loss of each file that its next start needs, and survives that loss."""
 
-from __future__ import annotations
-
 import pytest
 
 from coord._consensus.storage.needed_files import FileCheck, NeededFile

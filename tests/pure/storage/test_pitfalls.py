@@ -1,7 +1,5 @@
 """The known pitfalls of storage, by number. Pitfall 49 is in `tests/real/storage/test_processes.py`."""
 
-from __future__ import annotations
-
 import errno
 import random
 

@@ -4,8 +4,6 @@
 swapped sectors, misplaced stale bytes, and truncated, swapped, removed or renamed files.
 """
 
-from __future__ import annotations
-
 from hypothesis import given, settings
 from hypothesis import strategies as st
 

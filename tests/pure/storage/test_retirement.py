@@ -1,7 +1,5 @@
 """A removed member's data is set aside completely, also after a crash, and only the newest copy is kept."""
 
-from __future__ import annotations
-
 import errno
 import itertools
 

@@ -1,7 +1,5 @@
 """The fast path for single-entry records recovers the same result as the general path, for any log."""
 
-from __future__ import annotations
-
 import random
 import struct
 import zlib

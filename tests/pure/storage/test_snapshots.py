@@ -1,7 +1,5 @@
 """Snapshot files: verification before use, retention of the last two, and writing on other threads."""
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import random

@@ -1,7 +1,5 @@
 """Hypothesis strategies for messages with extreme field values, and for corrupting their bytes."""
 
-from __future__ import annotations
-
 from hypothesis import strategies as st
 
 from coord._consensus.raft.batch import COMMANDS, KINDS, Batch, encode_entry, make_batch

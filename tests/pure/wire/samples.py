@@ -1,7 +1,5 @@
 """A sample of every message between members, and functions that encode or alter a frame."""
 
-from __future__ import annotations
-
 import struct
 import zlib
 

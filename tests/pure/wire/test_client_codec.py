@@ -1,7 +1,5 @@
 """Frames between clients and members round-trip, and invalid frames are rejected."""
 
-from __future__ import annotations
-
 import tracemalloc
 from collections.abc import Callable
 from dataclasses import fields

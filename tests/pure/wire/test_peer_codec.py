@@ -1,7 +1,5 @@
 """Frames between members round-trip, and invalid frames are rejected. `golden` tests their exact bytes."""
 
-from __future__ import annotations
-
 import random
 import struct
 from collections.abc import Iterator

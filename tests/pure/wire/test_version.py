@@ -1,7 +1,5 @@
 """The features of each protocol version, and the rejection of members that are too old or too new."""
 
-from __future__ import annotations
-
 import pytest
 
 import coord

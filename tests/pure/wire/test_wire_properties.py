@@ -4,8 +4,6 @@
 damage are generated, including several kinds of damage together.
 """
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 from hypothesis import given, settings

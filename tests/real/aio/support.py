@@ -1,7 +1,5 @@
 """Helpers for the tests of `coord.aio`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager

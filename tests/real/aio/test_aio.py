@@ -1,8 +1,6 @@
 """Waiting and cancellation in `coord.aio`, on a member and on etcd. The conformance suite tests the results of
 calls."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import threading

@@ -1,7 +1,5 @@
 """Async jobs: the function runs in the caller's task, and every way of ending it is recorded and releases the lock."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import gc

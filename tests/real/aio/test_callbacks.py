@@ -1,7 +1,5 @@
 """Every callable parameter of `coord.aio` awaits a coroutine function on the event loop, or rejects it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import threading

@@ -1,7 +1,5 @@
 """`coord.aio` has the names and parameters of `coord`, except for the differences listed here."""
 
-from __future__ import annotations
-
 import inspect
 from typing import Any
 

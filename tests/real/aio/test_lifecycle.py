@@ -1,7 +1,5 @@
 """An async handle that a module creates: its lazy start, a second lifespan, a fork, and the code that accepts it."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import multiprocessing

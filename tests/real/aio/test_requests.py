@@ -1,7 +1,5 @@
 """Async writes and reads take the same steps as synchronous ones."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

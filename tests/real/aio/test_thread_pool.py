@@ -1,7 +1,5 @@
 """No async call waits for a thread behind unrelated calls, a burst uses few threads, and idle threads end."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor

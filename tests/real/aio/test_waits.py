@@ -1,7 +1,5 @@
 """Long waits use threads of their own, and end when their task is cancelled."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 

@@ -1,7 +1,5 @@
 """The control socket of an embedded member costs nothing before the first command, and leaks nothing."""
 
-from __future__ import annotations
-
 import logging
 import os
 import resource

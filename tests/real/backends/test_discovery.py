@@ -1,7 +1,5 @@
 """Peer lists as strings: valid and invalid forms, and DNS servers that are slow, incomplete or wrong."""
 
-from __future__ import annotations
-
 import argparse
 import socket
 import threading

@@ -1,7 +1,5 @@
 """Starting, stopping and restarting a node: its data, its leadership and its resources."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

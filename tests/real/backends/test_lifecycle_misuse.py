@@ -1,7 +1,5 @@
 """Nodes that are used before the start, after the stop or in a forked child, and calls that are interrupted."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Invalid settings are rejected at construction or start, with a message that names the field and the fix."""
 
-from __future__ import annotations
-
 import os
 import socket
 from pathlib import Path

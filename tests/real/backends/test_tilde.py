@@ -1,7 +1,5 @@
 """`~` in data directories and socket paths means the home directory, whatever the working directory is."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """The start-up of a campaign's child process, which `support.member_processes.MemberProcess` controls."""
 
-from __future__ import annotations
-
 import json
 import logging
 import os

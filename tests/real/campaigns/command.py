@@ -1,7 +1,5 @@
 """Shared parts of the campaigns' command lines: selecting cases, running them, and formatting their results."""
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 import traceback

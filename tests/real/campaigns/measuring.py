@@ -1,7 +1,5 @@
 """Percentiles, and the resource usage of a process."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Starts a campaign's child processes that are not part of a `Group`, and sends requests to several processes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any

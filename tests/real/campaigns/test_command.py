@@ -1,7 +1,5 @@
 """A failed case fails its campaign's command, and leaves its files for inspection."""
 
-from __future__ import annotations
-
 import tempfile
 
 import pytest

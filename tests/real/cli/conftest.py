@@ -1,7 +1,5 @@
 """Fixtures for nodes, terminals and temporary directories, whose paths are short enough for Unix sockets."""
 
-from __future__ import annotations
-
 import signal
 import tempfile
 from collections.abc import Iterator

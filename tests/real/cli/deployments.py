@@ -1,7 +1,5 @@
 """Groups on each deployment, with one worker in this process and the settings that select them for a command."""
 
-from __future__ import annotations
-
 import shlex
 import signal
 from functools import cached_property

@@ -1,7 +1,5 @@
 """Parses the examples in docs/reference/cli.md, and compares them with the actual output."""
 
-from __future__ import annotations
-
 import re
 
 from support.command_line import normalized

@@ -1,7 +1,5 @@
 """Helpers for commands that run under a lock: a command that writes a journal, a scripted node, and a proxy."""
 
-from __future__ import annotations
-
 import os
 import select
 import socket

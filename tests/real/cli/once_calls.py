@@ -1,7 +1,5 @@
 """Runs a job through `coord once` and through the library, and compares the two."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Checks and backups that the tests of recoveries and restores share."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from typing import Any

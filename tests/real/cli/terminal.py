@@ -1,7 +1,5 @@
 """Runs a command on a pseudo-terminal, and emulates its screen."""
 
-from __future__ import annotations
-
 import codecs
 import os
 import pty

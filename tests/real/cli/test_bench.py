@@ -1,7 +1,5 @@
 """Tests for `coord bench`: measurements, verdicts and cleanup."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`export`, `import`, `--previous`, the checks of types and `watch --from-revision`, on every deployment."""
 
-from __future__ import annotations
-
 import json
 from contextlib import ExitStack
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Tests for `coord completion`, which press Tab in real shells."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests for the control socket: valid requests, rejected requests and malformed bytes."""
 
-from __future__ import annotations
-
 import os
 import random
 import socket

@@ -1,7 +1,5 @@
 """Tests for `coord demo`: a complete run, a planted fault, and interruptions."""
 
-from __future__ import annotations
-
 import os
 import re
 import select

@@ -1,7 +1,5 @@
 """Every command has an example in the manual. The output and JSON keys in docs/reference/cli.md are the real ones."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

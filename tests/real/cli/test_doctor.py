@@ -1,7 +1,5 @@
 """Tests for `coord doctor`: a correct setup passes, and each problem is reported with a fix."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

@@ -1,7 +1,5 @@
 """Commands that reach their group over the network: outages, long listings, and `doctor`."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import math

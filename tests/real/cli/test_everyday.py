@@ -4,8 +4,6 @@
 command or a job is running, and mostly use flags.
 """
 
-from __future__ import annotations
-
 import json
 import queue
 import re

@@ -1,7 +1,5 @@
 """`coord status` and `coord doctor` show why a member cannot start."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

@@ -1,7 +1,5 @@
 """Tests for `coord hash`: equal, diverged and incomparable replicas."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Unusual values and names, through the commands of a running member."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

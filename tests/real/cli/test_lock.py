@@ -1,7 +1,5 @@
 """Tests for `coord lock` and the node's side of a hold: ordering, release, crashes and invalid requests."""
 
-from __future__ import annotations
-
 import json
 import signal
 import struct

@@ -1,7 +1,5 @@
 """Tests for the `coord` command as a whole: help, version, errors and exit codes."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import signal

@@ -1,7 +1,5 @@
 """Tests for the load generator: quantiles, latencies at a fixed rate, and the workloads."""
 
-from __future__ import annotations
-
 import json
 import math
 import runpy

@@ -1,7 +1,5 @@
 """`coord member`: a group that grows, loses a disk and shrinks, by commands alone."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 from typing import Any

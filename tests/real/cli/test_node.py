@@ -1,7 +1,5 @@
 """Tests for `coord node`: settings, signals, restarts and output."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

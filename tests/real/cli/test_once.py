@@ -1,7 +1,5 @@
 """Tests for `coord once run` and `coord once ls`: a command runs once per key."""
 
-from __future__ import annotations
-
 import math
 import os
 import select

@@ -1,7 +1,5 @@
 """Runs of `coord once run` count in the job metrics."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """`coord once run` and `Coordinator.once` follow the same rules, so each leaves the records that the other would."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`coord once run` on a single machine, where the application may be stopped, or start and stop during the job."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Input, output and member commands, against one real `coord node` process."""
 
-from __future__ import annotations
-
 import json
 import signal
 import socket

@@ -1,7 +1,5 @@
 """`coord delete --prefix` at the group's limits. `test_everyday.py` has its ordinary use on every deployment."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from dataclasses import replace
 

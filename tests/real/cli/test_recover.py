@@ -1,7 +1,5 @@
 """Tests for `coord recover --force-new-cluster`, and for crashes during a recovery or a restore."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

@@ -1,7 +1,5 @@
 """Tests for `--endpoints`, which runs commands from a machine that has no member."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests for the supervision of a command under a lock, against a scripted node: leases, signals and deadlines."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

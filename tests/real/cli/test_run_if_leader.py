@@ -1,7 +1,5 @@
 """Tests for `coord run-if-leader`: one command at a time in the group, across restarts and failures."""
 
-from __future__ import annotations
-
 import itertools
 import signal
 from collections.abc import Callable, Iterator

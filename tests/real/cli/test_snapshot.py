@@ -1,7 +1,5 @@
 """Tests for `coord snapshot`: backup files, and restored groups that never reuse a token or a revision."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import json

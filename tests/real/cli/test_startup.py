@@ -1,7 +1,5 @@
 """A command that is still starting obeys signals and its `--timeout`."""
 
-from __future__ import annotations
-
 import signal
 import socket
 

@@ -1,7 +1,5 @@
 """Tests for `coord status` and `--watch`, with and without a terminal, while members fail."""
 
-from __future__ import annotations
-
 import json
 import signal
 from collections.abc import Iterator

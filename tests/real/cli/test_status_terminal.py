@@ -1,7 +1,5 @@
 """On a terminal, `coord status` shows the application instead of Raft if the group has one member."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import threading

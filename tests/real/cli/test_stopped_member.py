@@ -1,7 +1,5 @@
 """Read-only commands answer from the data directory of a member that is not running."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Tests against three `coord node` processes: leadership, restarts, and exit codes without a quorum."""
 
-from __future__ import annotations
-
 import signal
 from pathlib import Path
 

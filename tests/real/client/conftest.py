@@ -1,7 +1,5 @@
 """Clients of real groups over real sockets. Each is stopped at the end of its test."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Callable, Iterator
 from typing import Any

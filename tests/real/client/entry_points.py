@@ -1,7 +1,5 @@
 """Each kind of coordinator on a group of one, for tests that must hold for all of them."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 
 import coord

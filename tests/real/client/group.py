@@ -1,7 +1,5 @@
 """Groups of members in this process, and their clients."""
 
-from __future__ import annotations
-
 import threading
 from typing import Any
 

@@ -1,7 +1,5 @@
 """At every limit, the error names the limit, readiness is accurate, and calls work again once there is room."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable

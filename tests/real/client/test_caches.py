@@ -1,7 +1,5 @@
 """A client's cache may get updates later than its callers get responses. Reads must never be older than a response."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

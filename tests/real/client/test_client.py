@@ -1,7 +1,5 @@
 """A client of a real group: its lifecycle, errors and reads, and its locks while members fail."""
 
-from __future__ import annotations
-
 import math
 import os
 import signal

@@ -2,8 +2,6 @@
 tokens must increase, a counter must match the acknowledged writes, a watch must be monotonic, and every client must be
 served in the end."""
 
-from __future__ import annotations
-
 import os
 import random
 import threading

@@ -1,7 +1,5 @@
 """Many threads or tasks of one process update one key or register."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Concurrent updates of one key: none is lost, and no client starves."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

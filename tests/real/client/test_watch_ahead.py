@@ -1,7 +1,5 @@
 """A watch may start at a revision that the group has not reached yet."""
 
-from __future__ import annotations
-
 import math
 
 import coord

@@ -1,7 +1,5 @@
 """`timeout=0` in every public call and command: an immediate, accurate result, and no hidden write."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import math

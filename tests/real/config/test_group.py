@@ -1,7 +1,5 @@
 """The config map in a group of three: what each member reads, and which errors callers get during a partition."""
 
-from __future__ import annotations
-
 import math
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The config map rejects invalid input before it sends anything, and names the invalid part of a value."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

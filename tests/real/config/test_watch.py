@@ -3,8 +3,6 @@
 The behaviour that all entry points share is tested in `tests/real/conformance/test_watches.py`.
 """
 
-from __future__ import annotations
-
 import gc
 import threading
 import weakref

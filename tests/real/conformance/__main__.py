@@ -1,7 +1,5 @@
 """`python tests conformance [PYTEST ARGUMENT ...]`: runs the suite, and prints its matrix of areas and entry points."""
 
-from __future__ import annotations
-
 import sys
 from collections import Counter, defaultdict
 from pathlib import Path

@@ -5,8 +5,6 @@ test passes to a decorator or hook becomes a coroutine function: its body runs o
 performs the calls of that body.
 """
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import contextvars

@@ -16,8 +16,6 @@ On `fork`, a test runs in a child that is forked after its fixtures were created
 in the parent instead, and continues in the child when it calls `fork()`. Only those tests run on `postgres-fork`.
 """
 
-from __future__ import annotations
-
 import inspect
 import itertools
 import os

@@ -1,7 +1,5 @@
 """Starts the group behind an entry point, and creates coordinators for it."""
 
-from __future__ import annotations
-
 import itertools
 import subprocess
 import sys

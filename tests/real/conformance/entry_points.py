@@ -1,7 +1,5 @@
 """The entry points, and the features that docs/reference/backends.md lists as unsupported on their backends."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from support.pages import read

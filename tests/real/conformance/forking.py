@@ -1,7 +1,5 @@
 """Continues a test in a forked child, and reports its outcome in the parent."""
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import signal

@@ -1,7 +1,5 @@
 """Helpers for the tests of locks, elections, jobs and recipes."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import Future
 

@@ -1,7 +1,5 @@
 """A database in memory that can take part in a two-phase or three-phase commit."""
 
-from __future__ import annotations
-
 
 class Store:
     """The rows, and the prepared transactions."""

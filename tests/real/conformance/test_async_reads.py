@@ -1,7 +1,5 @@
 """Awaited reads use no thread, and let other tasks run. `tests/real/client/test_task_reads.py` has a client's rules."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from datetime import timedelta

@@ -3,8 +3,6 @@
 `tests/real/aio` covers cancellation and the event loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 

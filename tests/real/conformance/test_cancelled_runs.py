@@ -1,7 +1,5 @@
 """A cancelled run is a problem for as long as it holds a lock that its function has acquired."""
 
-from __future__ import annotations
-
 import json
 import threading
 from contextlib import suppress

@@ -4,8 +4,6 @@ The command reaches the member of each kind of entry point through its data dire
 `--endpoints`, with keys. Options, output and signals are covered by tests/real/cli.
 """
 
-from __future__ import annotations
-
 import json
 import sqlite3
 from contextlib import closing

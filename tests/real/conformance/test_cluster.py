@@ -1,7 +1,5 @@
 """`status()`, and `cluster`: the members of the group and its leader."""
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 

@@ -5,8 +5,6 @@ attribute of that name. A class of `coord.aio` is covered with its synchronous c
 on both. The coordinators are covered by every file.
 """
 
-from __future__ import annotations
-
 import ast
 import importlib
 from collections import defaultdict

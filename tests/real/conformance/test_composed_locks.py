@@ -1,7 +1,5 @@
 """`lock`, `locks` and `locked` take the same names and options, and work inside each other."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 
 import pytest

@@ -1,7 +1,5 @@
 """The mounted dashboard shows and operates jobs that another coordinator serves."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

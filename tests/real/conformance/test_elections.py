@@ -1,7 +1,5 @@
 """Elections: `lead`, `run`, `volunteer`, leaderships, and observing the leader. Hooks are in `test_hooks`."""
 
-from __future__ import annotations
-
 import threading
 from contextlib import suppress
 from queue import SimpleQueue

@@ -1,7 +1,5 @@
 """`health()` and `wait_ready()`: the results of health probes."""
 
-from __future__ import annotations
-
 import json
 import socket
 from dataclasses import asdict

@@ -1,7 +1,5 @@
 """The hooks of an election, and the rule that a leader's work stops before its lock is released."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading

@@ -1,7 +1,5 @@
 """With `cancel_after`, an async leader or shard function finishes its step before it is cancelled."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import threading

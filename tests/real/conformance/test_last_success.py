@@ -1,7 +1,5 @@
 """`job.last_success()`. The tests call the jobs, and delete records in place of waiting for their expiry."""
 
-from __future__ import annotations
-
 import time
 from datetime import timedelta
 

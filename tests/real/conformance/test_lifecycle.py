@@ -1,7 +1,5 @@
 """Starting and stopping a coordinator, and what its calls do before and after."""
 
-from __future__ import annotations
-
 import pickle
 import re
 import threading

@@ -1,7 +1,5 @@
 """Ctrl-C at every line of acquiring and releasing leaves no hold and no request behind."""
 
-from __future__ import annotations
-
 import itertools
 import linecache
 import sys

@@ -1,7 +1,5 @@
 """Misuse of locks: each mistake raises an error that names it, and changes nothing."""
 
-from __future__ import annotations
-
 import threading
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Locks and holds: acquiring, the queue, shared holds, permits, sequencers, ttls and losses."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from contextlib import suppress

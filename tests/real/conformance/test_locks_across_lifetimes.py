@@ -1,7 +1,5 @@
 """Lock handles, decorators and elections that were created at import work after a fork and after a restart."""
 
-from __future__ import annotations
-
 import pytest
 
 import coord

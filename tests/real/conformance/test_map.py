@@ -1,7 +1,5 @@
 """The config map: what each method does, returns and raises."""
 
-from __future__ import annotations
-
 import contextlib
 import enum
 import math

@@ -1,7 +1,5 @@
 """Transactions of the config map alone."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

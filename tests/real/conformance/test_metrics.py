@@ -1,7 +1,5 @@
 """The metrics of a coordinator's own activity. Several processes of one machine: `tests/real/metrics`."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import threading

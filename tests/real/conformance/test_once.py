@@ -1,7 +1,5 @@
 """`once`: jobs that run one time in each period."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from contextlib import suppress

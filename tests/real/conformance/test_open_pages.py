@@ -1,7 +1,5 @@
 """The pages without a login show no error message and no config key, unlike the mounted dashboard."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import httpx

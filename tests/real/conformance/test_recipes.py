@@ -1,7 +1,5 @@
 """Parties, barriers, double barriers and counters."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

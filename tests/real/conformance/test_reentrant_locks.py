@@ -1,7 +1,5 @@
 """Locks with `reentrant=True`. On the async entry points, each thread of a test stands for one task."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 
 import pytest

@@ -1,7 +1,5 @@
 """Registers and decisions."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest

@@ -1,7 +1,5 @@
 """The arguments `immediately`, `jitter` and `replace` of `schedule`, and `unschedule`."""
 
-from __future__ import annotations
-
 import queue
 import threading
 import time

@@ -1,7 +1,5 @@
 """`schedule_set`: timetables that are stored in the group."""
 
-from __future__ import annotations
-
 import threading
 import time
 from datetime import UTC, datetime, timedelta, timezone

@@ -1,7 +1,5 @@
 """`schedule`: jobs that a timer starts. A schedule lasts as long as its coordinator, so each test stops `here`."""
 
-from __future__ import annotations
-
 import queue
 import time
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The session of a coordinator."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from queue import SimpleQueue

@@ -1,7 +1,5 @@
 """`locks(*names)`: one block holds all of its locks, or none."""
 
-from __future__ import annotations
-
 import threading
 from contextlib import ExitStack
 

@@ -1,7 +1,5 @@
 """`shards`: items that are divided among workers. Timing and large groups are tested in virtual time."""
 
-from __future__ import annotations
-
 import queue
 import threading
 

@@ -1,7 +1,5 @@
 """A `str` subclass gives the same name as its plain value, wherever the API takes a name, a key or a prefix."""
 
-from __future__ import annotations
-
 import enum
 import re
 from functools import partial

@@ -1,7 +1,5 @@
 """Transactions over the config map and databases. Crashes and real database servers: `tests/real/transactions`."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from functools import partial

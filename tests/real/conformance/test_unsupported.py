@@ -1,7 +1,5 @@
 """Each call of an unsupported feature raises `coord.Unsupported`, and leaves the coordinator working."""
 
-from __future__ import annotations
-
 import inspect
 
 import pytest

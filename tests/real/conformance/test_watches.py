@@ -1,7 +1,5 @@
 """Watches report every change in order, once and without a gap, whatever the reader and the writers do."""
 
-from __future__ import annotations
-
 import gc
 import logging
 import math

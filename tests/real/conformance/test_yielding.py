@@ -1,7 +1,5 @@
 """Leader and shard functions that yield. They are async generators on `coord.aio`, and regular ones elsewhere."""
 
-from __future__ import annotations
-
 import threading
 from functools import partial
 from queue import SimpleQueue

@@ -1,7 +1,5 @@
 """An ASGI application that opens its coordinator in the lifespan, and counts its requests."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Awaitable, Callable

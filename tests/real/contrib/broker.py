@@ -1,7 +1,5 @@
 """Celery apps whose broker is a directory."""
 
-from __future__ import annotations
-
 import os
 import uuid
 from pathlib import Path

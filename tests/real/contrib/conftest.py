@@ -1,5 +1,3 @@
 """A temporary directory whose path is short enough for Unix sockets."""
 
-from __future__ import annotations
-
 from real.contrib.fixtures import directory  # noqa: F401

@@ -1,7 +1,5 @@
 """The shared module that docs/guides/integrations.md recommends for an application."""
 
-from __future__ import annotations
-
 import os
 
 import coord

@@ -1,7 +1,5 @@
 """A Django project in one file, which counts its requests. It works both as `manage.py` and as a WSGI application."""
 
-from __future__ import annotations
-
 import os
 import sys
 

@@ -1,7 +1,5 @@
 """The fixture for a directory whose path is short enough for Unix sockets."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """An application whose workers only read a dict. A watch that was started before the fork keeps the dict current."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """`real.contrib.flags` in the pool of a Celery worker."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A Flask application that counts its requests."""
 
-from __future__ import annotations
-
 import os
 
 from flask import Flask

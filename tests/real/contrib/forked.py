@@ -3,8 +3,6 @@
 Each worker serves one request, and returns the result of `real.opening.forking.use`.
 """
 
-from __future__ import annotations
-
 import atexit
 import json
 import os

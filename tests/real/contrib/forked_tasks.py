@@ -1,7 +1,5 @@
 """`real.contrib.forked` in a Celery pool: each task runs in a newly forked process, and reports to a file."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

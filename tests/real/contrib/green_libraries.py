@@ -1,7 +1,5 @@
 """Skips a test if gevent or eventlet is not installed."""
 
-from __future__ import annotations
-
 from importlib.util import find_spec
 
 import pytest

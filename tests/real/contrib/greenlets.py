@@ -3,8 +3,6 @@
 Run it with `python -m gevent.monkey --module real.contrib.greenlets DIRECTORY`.
 """
 
-from __future__ import annotations
-
 import sys
 from dataclasses import replace
 

@@ -4,8 +4,6 @@ Differences from the page: ports are free ones, and gunicorn is the one that run
 socket.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """A Celery app with one periodic task."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

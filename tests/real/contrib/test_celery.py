@@ -1,7 +1,5 @@
 """Real Celery: a pool whose processes share a member, and several beats of which only one sends tasks."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """`LeaderScheduler` sends the same tasks as `PersistentScheduler` across restarts, on a simulated clock."""
 
-from __future__ import annotations
-
 import dataclasses
 import inspect
 import re

@@ -1,7 +1,5 @@
 """The Celery plugin after failed writes, with damaged records and with wrong arguments."""
 
-from __future__ import annotations
-
 import dataclasses
 import itertools
 from contextlib import closing

@@ -1,7 +1,5 @@
 """fixed-machines.md: the systemd unit, run as three machines. The tests in `k8s` cover the StatefulSet."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

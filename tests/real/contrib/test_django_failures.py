@@ -1,7 +1,5 @@
 """The Django plugin in a project that lacks parts or has wrong settings."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

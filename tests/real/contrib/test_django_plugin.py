@@ -1,7 +1,5 @@
 """`coord.contrib.django` in a project on SQLite. serving/test_servers.py runs it under real servers, on PostgreSQL."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The FastAPI and Django examples, under real servers. They run from a copy, with a period of one second."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

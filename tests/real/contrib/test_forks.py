@@ -3,8 +3,6 @@
 COORD_FORKS=50 runs the long version. `real.opening.test_fork` tests the same for direct calls of `fork`.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Django and Flask: serving requests uses the coordinator, and importing the application starts nothing."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

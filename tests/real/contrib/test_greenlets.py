@@ -1,7 +1,5 @@
 """gevent is supported, and eventlet is rejected."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from real.contrib.green_libraries import available

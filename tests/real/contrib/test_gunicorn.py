@@ -1,7 +1,5 @@
 """Real gunicorn, with and without --preload, through a reload and a killed worker."""
 
-from __future__ import annotations
-
 import os
 import signal
 from pathlib import Path

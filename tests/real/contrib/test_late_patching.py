@@ -1,7 +1,5 @@
 """gevent patches the standard library after coord was imported, as in a worker of `gunicorn --preload`."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

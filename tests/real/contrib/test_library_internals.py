@@ -4,8 +4,6 @@ Database libraries are tested in transactions/test_driver_internals.py. multipro
 test starts processes.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

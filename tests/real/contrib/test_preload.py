@@ -1,7 +1,5 @@
 """A watch and a party membership from before the fork continue in workers that never call the handle."""
 
-from __future__ import annotations
-
 import json
 import re
 from importlib.util import find_spec

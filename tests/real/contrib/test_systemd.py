@@ -1,7 +1,5 @@
 """The notifications that `coord.contrib.systemd` sends, received on a socket like systemd's."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

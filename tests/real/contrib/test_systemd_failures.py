@@ -1,7 +1,5 @@
 """The notifications that systemd receives while the group is unusable, and after failures to send them."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import closing
 from unittest import mock

@@ -1,7 +1,5 @@
 """Scenarios for the tooz driver. `tox -e tooz` runs tooz's own driver tests."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

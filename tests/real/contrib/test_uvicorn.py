@@ -1,7 +1,5 @@
 """Real uvicorn, with several workers that share a member through `coord.aio`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Real uWSGI, which forks workers from a preloaded application and may not run Python's fork hooks."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

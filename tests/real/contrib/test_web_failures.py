@@ -1,7 +1,5 @@
 """The ASGI middleware and the mounted dashboard with interrupted, malformed and unanswerable requests."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

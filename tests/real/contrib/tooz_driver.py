@@ -1,7 +1,5 @@
 """The scenarios of `test_tooz.py`. They share one process, because importing tooz takes longer than most of them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager

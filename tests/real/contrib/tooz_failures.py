@@ -1,7 +1,5 @@
 """The scenarios of `test_tooz.py` in which a call fails. They share one group, and each has its own names."""
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager
 from typing import Any
 from unittest import mock

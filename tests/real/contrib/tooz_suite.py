@@ -1,7 +1,5 @@
 """Runs the tests that tooz has for its drivers on a group of three members: `tox -e tooz`."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import subprocess

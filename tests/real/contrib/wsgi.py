@@ -1,7 +1,5 @@
 """A minimal WSGI application that counts its requests and can acquire a lock."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """The requests of the dashboard's settings editor."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 
 import httpx

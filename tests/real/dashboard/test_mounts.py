@@ -1,7 +1,5 @@
 """The dashboard mounted in FastAPI, Werkzeug, Flask and Django."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import threading

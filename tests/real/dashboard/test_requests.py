@@ -1,7 +1,5 @@
 """Authorization, CSRF protection, validation and staleness of the mounted dashboard."""
 
-from __future__ import annotations
-
 import json
 import threading
 import time

@@ -1,7 +1,5 @@
 """An HTTP client that uses the dashboard as its page does."""
 
-from __future__ import annotations
-
 import httpx
 import pytest
 

@@ -3,8 +3,6 @@
 Times are measured and never asserted. Unless a scenario needs an empty fleet, it continues with the running group.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator, Sequence
 from pathlib import Path

@@ -3,8 +3,6 @@
 `real.elastic.loopback` runs the pods on loopback addresses. `real.k8s` uses a real cluster instead.
 """
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

@@ -7,8 +7,6 @@ with LoopbackFleet(directory, options=FAST) as fleet:
     fleet.check()
 """
 
-from __future__ import annotations
-
 import json
 import math
 import os

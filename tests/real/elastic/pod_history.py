@@ -3,8 +3,6 @@
 All pods run on one machine, so their times are comparable.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Collection, Iterable

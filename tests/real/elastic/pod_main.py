@@ -4,8 +4,6 @@ Once it is ready, each worker writes new keys, competes for one lock and observe
 a history file of its own. Processes end through the interpreter's normal exit, without calling `stop()`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import itertools

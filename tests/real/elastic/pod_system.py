@@ -3,8 +3,6 @@
 It imports only the standard library, because coord's helper process runs it before it has a module search path.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import socket

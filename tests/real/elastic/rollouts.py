@@ -1,7 +1,5 @@
 """Run the acceptance scenarios of elastic groups on real processes, with default options, and print measurements."""
 
-from __future__ import annotations
-
 import argparse
 import random
 import shutil

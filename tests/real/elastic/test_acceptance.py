@@ -1,7 +1,5 @@
 """Short forms of the acceptance scenarios. `python tests rollouts` runs the full sizes."""
 
-from __future__ import annotations
-
 import random
 import sys
 import tempfile

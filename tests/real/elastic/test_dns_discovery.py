@@ -1,7 +1,5 @@
 """DNS seeds: the resolver's thread, the default name and addresses, and clients and commands that use a DNS name."""
 
-from __future__ import annotations
-
 import json
 import math
 import os

@@ -1,7 +1,5 @@
 """The arguments of an elastic group: defaults, invalid combinations, and keys for generated names."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 from typing import Any

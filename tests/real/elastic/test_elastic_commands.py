@@ -1,7 +1,5 @@
 """Commands in an elastic group: their `session_ttl`, and the status of a process that has not joined the group."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

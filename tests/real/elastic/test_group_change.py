@@ -1,7 +1,5 @@
 """A client that reconnects to a recovered or new group at the same address discards its state of the old group."""
 
-from __future__ import annotations
-
 import queue
 import shutil
 import socket

@@ -1,7 +1,5 @@
 """The lifecycle of a machine in an elastic group. Coordinators in this process simulate each machine's processes."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import socket

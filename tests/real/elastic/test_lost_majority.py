@@ -1,7 +1,5 @@
 """The short form of the scenario `majority` of `python tests rollouts`."""
 
-from __future__ import annotations
-
 import sys
 import tempfile
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Clients, workers, commands and metrics report that a new elastic group does not grant locks yet."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

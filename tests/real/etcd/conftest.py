@@ -1,7 +1,5 @@
 """An etcd server for one test, or a separate group on a server that the tests of a module share."""
 
-from __future__ import annotations
-
 import itertools
 from contextlib import ExitStack
 

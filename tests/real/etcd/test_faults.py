@@ -1,7 +1,5 @@
 """etcd servers that are killed, paused, partitioned and restored, lost responses, and known bugs of etcd's recipes."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import threading

@@ -1,7 +1,5 @@
 """An idle etcd client uses few threads and requests, and keeps working if it cannot start a thread."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """etcd has no quota on keys, so only the cap on periods bounds the records of a job."""
 
-from __future__ import annotations
-
 from coord._extensions.jobs import cleanup as job_cleanup
 from coord._extensions.jobs.once import records
 

@@ -1,7 +1,5 @@
 """The default limits of etcd, the features that it does not support, and the data that other programs see."""
 
-from __future__ import annotations
-
 import json
 import threading
 from contextlib import closing

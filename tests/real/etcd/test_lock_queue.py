@@ -1,7 +1,5 @@
 """A waiter on etcd reads and watches only part of a long queue, and still gets the lock in the right order."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import ThreadPoolExecutor
 

@@ -1,7 +1,5 @@
 """etcd addresses, TLS and password authentication."""
 
-from __future__ import annotations
-
 import json
 import threading
 from contextlib import closing, suppress

@@ -1,8 +1,6 @@
 """`coord move` from a real group to a real etcd: the data that arrives, the errors that callers get, and a move that is
 interrupted at each step."""
 
-from __future__ import annotations
-
 import itertools
 import shutil
 import tempfile

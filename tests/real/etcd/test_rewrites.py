@@ -1,7 +1,5 @@
 """Overwriting and deleting keys on etcd, which first requires a lookup of their leases."""
 
-from __future__ import annotations
-
 import pytest
 
 import coord

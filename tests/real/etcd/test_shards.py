@@ -1,7 +1,5 @@
 """A shard worker on etcd uses few watches, and limits its concurrent lock requests."""
 
-from __future__ import annotations
-
 import threading
 
 from coord._client.lock_request import NEW, SUBMITTED

@@ -1,7 +1,5 @@
 """What a watch on etcd downloads, where it resumes, and when it replaces its connection."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from queue import SimpleQueue

@@ -1,7 +1,5 @@
 """The members of the public API, under one name for both of its forms."""
 
-from __future__ import annotations
-
 import inspect
 
 import coord

@@ -3,8 +3,6 @@
 A row runs on each API that has its first name, so most rows run once with `coord` and once with `coord.aio`.
 """
 
-from __future__ import annotations
-
 import inspect
 import operator
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Interrupts a call at one of its waits, which is where a signal or a cancellation almost always arrives."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import itertools

@@ -1,7 +1,5 @@
 """The handles and functions that the rows of `calls.py` use."""
 
-from __future__ import annotations
-
 import os
 import threading
 from concurrent.futures import ThreadPoolExecutor

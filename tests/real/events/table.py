@@ -1,7 +1,5 @@
 """The rule of each ordinary event, and the cells to which it does not apply."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ It exchanges lines with `test_events.py`. Its last line is a JSON object with th
 means that the row has followed the event's rule. Without arguments, the program only runs its host's member.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import signal

@@ -3,8 +3,6 @@
 The worker and its member are two processes with one data directory. The counts include all threads of each.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

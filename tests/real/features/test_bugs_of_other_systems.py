@@ -3,8 +3,6 @@
 The numbers refer to their issue trackers. More such tests are in `tests/simulated/other_systems`.
 """
 
-from __future__ import annotations
-
 import threading
 
 import pytest

@@ -3,8 +3,6 @@
 Each case passes a function to one parameter, and then makes coord call it. A new parameter needs a case.
 """
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import inspect

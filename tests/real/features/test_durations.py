@@ -1,7 +1,5 @@
 """Every duration of the public API accepts a `timedelta`, and `tz` accepts a time zone object."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import re

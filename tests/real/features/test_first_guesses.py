@@ -1,7 +1,5 @@
 """A plausible but wrong use of the API either works, or fails with an error that shows the correct use."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import inspect

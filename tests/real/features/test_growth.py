@@ -15,8 +15,6 @@ for each lock, election, schedule, shard item or job key. A worker's metrics cos
 awaited locks whenever it publishes them, which it does less often if that is expensive.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from real.features.growth import IDLE, SCENARIOS, measure

@@ -1,7 +1,5 @@
 """Calls, conditions and executors that other threads hand to a background thread."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

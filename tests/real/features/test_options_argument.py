@@ -1,7 +1,5 @@
 """Every entry point rejects a dict as `options` with the same error."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Fencing tokens of a group that is deleted and created again, as docs/guides/fencing.md describes them."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 from types import SimpleNamespace

@@ -1,8 +1,6 @@
 """Every kind of fencing guard rejects stale tokens, and the examples in docs/guides/fencing.md work. Other databases
 are simulated by a thin driver on top of SQLite."""
 
-from __future__ import annotations
-
 import importlib.util
 import io
 import json

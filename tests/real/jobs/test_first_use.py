@@ -1,7 +1,5 @@
 """Common first attempts with a job either work, or log what to do instead."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from datetime import tzinfo

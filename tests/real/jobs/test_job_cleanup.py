@@ -1,7 +1,5 @@
 """Async jobs and `coord once run` delete old records, and a retry delay also applies to the next short-lived worker."""
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 import time

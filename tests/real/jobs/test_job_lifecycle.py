@@ -1,7 +1,5 @@
 """Jobs that are decorated once, at import, and then used in a forked child and after a restart."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from support.fork_server import run_forked

@@ -3,8 +3,6 @@
 COORD_JOB_KILLS=200 runs the long version.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import time

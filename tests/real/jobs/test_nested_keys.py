@@ -1,7 +1,5 @@
 """A run may start a thread or task that calls the same job with another key, and never waits for itself forever."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 from concurrent.futures import ThreadPoolExecutor

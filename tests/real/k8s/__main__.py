@@ -4,8 +4,6 @@ Needs root, cgroup v1, micromamba and Debian's package lists. Run nothing else o
 its own namespaces and one temporary directory, and the run fails if anything outside them has changed.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

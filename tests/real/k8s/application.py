@@ -1,7 +1,5 @@
 """The example application on a cluster: its pods, its group, and what its logs record."""
 
-from __future__ import annotations
-
 import json
 import random
 import re

@@ -3,8 +3,6 @@
 There is no kube-proxy, so only headless Services and pod addresses work.
 """
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

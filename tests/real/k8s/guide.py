@@ -1,7 +1,5 @@
 """The files and commands that the Kubernetes guide and the deployment guide show."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import yaml

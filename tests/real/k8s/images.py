@@ -3,8 +3,6 @@
 The image of the `FROM` line cannot be pulled, so conda-forge's build of the same Python version replaces it.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import platform

@@ -1,7 +1,5 @@
 """Confines a cluster to its own namespaces, cgroups and directory, and checks that the machine is unchanged."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

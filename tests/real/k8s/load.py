@@ -1,7 +1,5 @@
 """Sends requests to the application's ready pods during a scenario, and checks the history afterwards."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import threading

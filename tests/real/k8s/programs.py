@@ -1,7 +1,5 @@
 """Downloads the programs of a Kubernetes cluster into one directory, without installing anything."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

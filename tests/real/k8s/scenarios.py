@@ -1,7 +1,5 @@
 """The scenarios for the application on the cluster. Each runs under load, and ends with three ready pods."""
 
-from __future__ import annotations
-
 import copy
 import json
 import re

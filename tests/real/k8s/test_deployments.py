@@ -3,8 +3,6 @@
 Each deployment has two servers with two workers each. Linux only, because each server has its own loopback address.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

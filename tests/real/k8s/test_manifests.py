@@ -1,7 +1,5 @@
 """The files of the Kubernetes guide are consistent. `python tests kubernetes` runs them on a real cluster."""
 
-from __future__ import annotations
-
 import os
 import re
 

@@ -1,7 +1,5 @@
 """Locks in a group whose leader is killed, and after a fork. The rest is in tests/real/conformance."""
 
-from __future__ import annotations
-
 import gc
 import os
 import subprocess

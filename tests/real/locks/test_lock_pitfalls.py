@@ -1,7 +1,5 @@
 """Regression tests for locks, leases, elections and their callbacks."""
 
-from __future__ import annotations
-
 import gc
 import sys
 import threading

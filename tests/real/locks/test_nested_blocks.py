@@ -1,7 +1,5 @@
 """Which blocks enclose a caller, and who owns a re-entrant lock, among threads, tasks and ASGI requests."""
 
-from __future__ import annotations
-
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager

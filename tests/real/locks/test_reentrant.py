@@ -1,7 +1,5 @@
 """The owner of a re-entrant lock among tasks, threads and greenlets. `conformance` has the rules for every backend."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 

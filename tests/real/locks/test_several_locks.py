@@ -1,7 +1,5 @@
 """`locks(*names)` when a lock is lost, the caller is interrupted, or the group is down."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """A `with` block releases the hold that it acquired, whichever threads enter and leave it. Re-entry is reported."""
 
-from __future__ import annotations
-
 import _thread
 import asyncio
 import contextvars

@@ -4,8 +4,6 @@ The same commands, including hostile ones, give the same hash, replies, changes 
 snapshot in between. tests/real/released/test_stored_logs.py compares results that other Python versions computed.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

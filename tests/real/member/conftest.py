@@ -1,7 +1,5 @@
 """A fixture for raw clients, which send protocol messages directly. Each is closed at the end of its test."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

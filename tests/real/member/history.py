@@ -4,8 +4,6 @@ Each value is written once. An acknowledged write must be present later, a rejec
 unknown outcome may be either.
 """
 
-from __future__ import annotations
-
 import threading
 from dataclasses import dataclass, field
 from typing import Any

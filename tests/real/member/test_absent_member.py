@@ -1,7 +1,5 @@
 """A group has every feature although one of its listed members has never started."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A fixed group bootstraps only when all of its peers are up, unless `expect` is set."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """A member answers queries from its own state, which is at least as new as the query requires."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """How a member serves a well-behaved client: commands, replies, sessions and locks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import pairwise
 

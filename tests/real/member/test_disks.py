@@ -3,8 +3,6 @@
 The last tests cover restarts without a disk, duplicate names and differing lists of peers.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

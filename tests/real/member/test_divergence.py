@@ -1,7 +1,5 @@
 """A member whose state has diverged stops, and the other members continue."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

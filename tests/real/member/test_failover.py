@@ -4,8 +4,6 @@ Another member writes every 5 ms, and the gap is the longest time between two ac
 that writes resume. COORD_ROUNDS=20 repeats each kind of failure twenty times.
 """
 
-from __future__ import annotations
-
 import os
 import statistics
 import time

@@ -1,7 +1,5 @@
 """Invalid traffic on a member's port is counted and dropped, and has no other effect."""
 
-from __future__ import annotations
-
 import socket
 import struct
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 COORD_ROUNDS=20 runs the full form, 1000 acknowledged writes in each round.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import time

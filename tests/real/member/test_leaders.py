@@ -1,7 +1,5 @@
 """`cluster.history()`: every member reports the same leaders, and the reason for each change."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable

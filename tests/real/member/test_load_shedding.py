@@ -1,7 +1,5 @@
 """Overload and invalid input: a member refuses or drops it, counts it, and keeps serving."""
 
-from __future__ import annotations
-
 import math
 import random
 import resource

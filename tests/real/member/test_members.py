@@ -1,7 +1,5 @@
 """Adding, removing and replacing members in groups of real nodes, and the errors for invalid changes."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

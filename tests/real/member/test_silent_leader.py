@@ -1,7 +1,5 @@
 """A silent leader keeps leading if it only holds the GIL, and is replaced early if its process is stopped."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from support.member_processes import Group

@@ -1,7 +1,5 @@
 """Clients' watches are ordered, gapless across members, and bounded."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Writer and reader threads that use a group while its members are killed, and record one shared history."""
 
-from __future__ import annotations
-
 import random
 import threading
 import time

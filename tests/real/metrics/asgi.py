@@ -1,7 +1,5 @@
 """The application of `real.contrib.asgi`, with its own `/metrics`. The response is JSON, to identify the worker."""
 
-from __future__ import annotations
-
 import json
 import os
 

@@ -1,7 +1,5 @@
 """Headless Chromium, the dashboard in one of its tabs, and jobs with a history for the dashboard to show."""
 
-from __future__ import annotations
-
 import shutil
 import threading
 import time

@@ -1,7 +1,5 @@
 """A Celery app whose task runs a job and holds a lock. Run as a module, it sends the task four times."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

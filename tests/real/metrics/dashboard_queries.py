@@ -1,7 +1,5 @@
 """The queries of the Grafana dashboard, with their variables filled in."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -1,7 +1,5 @@
 """Groups of real members that export metrics, and the faults that can be injected into them."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from pathlib import Path

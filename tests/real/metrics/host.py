@@ -1,7 +1,5 @@
 """The workers of one machine, as real processes whose registries can be scraped."""
 
-from __future__ import annotations
-
 import tempfile
 from contextlib import contextmanager
 from pathlib import Path

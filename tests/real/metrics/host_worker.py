@@ -4,8 +4,6 @@ It is controlled like `support.member_program`, but serves one request at a time
 and exit as an application does.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import multiprocessing

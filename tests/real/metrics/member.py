@@ -1,7 +1,5 @@
 """A member like `support.member_program` that exports all metrics of its process, and can be made CPU-bound."""
 
-from __future__ import annotations
-
 import prometheus_client
 
 from real.campaigns.starved.host import Host

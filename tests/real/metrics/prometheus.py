@@ -1,7 +1,5 @@
 """A real Prometheus (Debian's package) that scrapes once a second, and a group of members for it to scrape."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

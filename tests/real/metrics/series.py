@@ -1,7 +1,5 @@
 """45 minutes of a healthy group with three members and a client, in promtool's notation, and a runner for promtool."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Deploys workers on a backend, exposes their metrics in one of the guide's ways, and scrapes them with Prometheus."""
 
-from __future__ import annotations
-
 import time
 import urllib.request
 from contextlib import closing, suppress

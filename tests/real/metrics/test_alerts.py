@@ -1,7 +1,5 @@
 """Each condition fires its own alert once and no other alert, although every node is scraped through two targets."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

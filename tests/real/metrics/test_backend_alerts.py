@@ -4,8 +4,6 @@ gunicorn runs the deployment guide's application with default options. A real Pr
 It scrapes `COORD_METRICS`, or the application's own endpoint in multiprocess mode. `-rP` prints the alerts that fired.
 """
 
-from __future__ import annotations
-
 import time
 from contextlib import contextmanager
 

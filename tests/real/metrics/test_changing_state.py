@@ -2,8 +2,6 @@
 
 # ruff: noqa: F811
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager

@@ -1,7 +1,5 @@
 """The Grafana dashboard's layout, and the values of its queries according to promtool and a real Prometheus."""
 
-from __future__ import annotations
-
 import json
 import re
 from itertools import combinations

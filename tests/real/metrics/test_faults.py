@@ -4,8 +4,6 @@ The faults are injected concurrently, each into its own group, because most of t
 Two faults run with `-m slow`, and all of them if COORD_ALERTS=all is also set.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing

@@ -1,7 +1,5 @@
 """The metrics of `coord.open` cover all workers of a machine, whichever of them is scraped."""
 
-from __future__ import annotations
-
 import tempfile
 import threading
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The metrics of `coord.open` when a worker is killed or paused, or the metrics files are damaged."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

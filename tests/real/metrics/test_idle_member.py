@@ -1,7 +1,5 @@
 """An idle member does not write to its data directory until it is scraped, so it does not wake an auto-reloader."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

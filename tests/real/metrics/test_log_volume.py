@@ -1,7 +1,5 @@
 """A healthy process logs only a few lines, and an outage is logged once for each cause, and again at its end."""
 
-from __future__ import annotations
-
 import io
 import logging
 import time

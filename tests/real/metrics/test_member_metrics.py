@@ -1,7 +1,5 @@
 """The metric values that alerts depend on, read from real members in this process."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

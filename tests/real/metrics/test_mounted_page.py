@@ -5,8 +5,6 @@ With COORD_DASHBOARD_PICTURE set to a path, `test_an_application_with_a_failing_
 
 # ruff: noqa: F811
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -3,8 +3,6 @@
 `tox -e lowest` runs this file on the wheel, so each test also checks that its programs import the package under test.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The HTTP endpoints: probes, metrics and the report. `test_status_page.py` tests the status page in a browser."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

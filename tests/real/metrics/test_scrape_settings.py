@@ -1,7 +1,5 @@
 """The alerts and the dashboard in a real Prometheus whose targets have their own labels, as on Kubernetes."""
 
-from __future__ import annotations
-
 import io
 from contextlib import ExitStack, redirect_stdout
 

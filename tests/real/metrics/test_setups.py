@@ -7,8 +7,6 @@ If a page shows only one of several workers, each worker must warn once, and onl
 right. In the other setups, replacing the workers one by one must log no warning, except those that load can cause.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """The read-only dashboard of the `metrics=` port in a real browser, with dead members, and long and hostile names."""
 
-from __future__ import annotations
-
 import re
 import time
 from concurrent.futures import ThreadPoolExecutor

@@ -2,8 +2,6 @@
 
 # ruff: noqa: F811
 
-from __future__ import annotations
-
 import coord
 from coord._extensions.dashboard import actions
 from coord.contrib import dashboard

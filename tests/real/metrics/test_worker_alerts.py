@@ -4,8 +4,6 @@ Three machines use `coord.open` with keys. A real Prometheus evaluates the shipp
 twice: through `metrics=PORT` and through a worker's registry. All faults happen concurrently, beside healthy activity.
 """
 
-from __future__ import annotations
-
 from contextlib import ExitStack, closing
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A worker of `coord.open` that serves its registry, and runs jobs, elections, locks and writes on request."""
 
-from __future__ import annotations
-
 import json
 import logging
 import os

@@ -3,8 +3,6 @@
 ``python tests opening [--kills 10] [--processes 8]``
 """
 
-from __future__ import annotations
-
 import argparse
 import tempfile
 from pathlib import Path

@@ -3,8 +3,6 @@
 It runs in a process of its own and in an empty directory, so that it counts nothing from other tests.
 """
 
-from __future__ import annotations
-
 import functools
 import gc
 import json

@@ -4,8 +4,6 @@ Each kill gives one row with the length of the write outage. Acknowledged writes
 may lose a session, a lock or a call.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from bisect import bisect_right

@@ -1,5 +1,3 @@
 """Fixtures for a machine's data directory, and for handles that are stopped after the test."""
 
-from __future__ import annotations
-
 from real.opening.fixtures import SMALL, Opener, deployment, directory, opened  # noqa: F401

@@ -1,7 +1,5 @@
 """Forks at different moments, and lists the file descriptors of each child. `fork_scenarios.py` runs these."""
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

@@ -1,7 +1,5 @@
 """Fixtures for a machine's data directory, for handles that are stopped after the test, and for each deployment."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The number of forks in each test of forks. `COORD_FORKS` sets it."""
 
-from __future__ import annotations
-
 import os
 
 #: More forks find rarer races.

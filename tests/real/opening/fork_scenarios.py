@@ -4,8 +4,6 @@ This is a program, so that the test runner is not forked. For each name on stdin
 and prints the outcome.
 """
 
-from __future__ import annotations
-
 import logging
 import multiprocessing
 import os

@@ -3,8 +3,6 @@
 Run as a program, so that nothing of the test runner is forked: `python -m real.opening.forking DIRECTORY WAY ROUNDS`.
 """
 
-from __future__ import annotations
-
 import json
 import multiprocessing
 import os

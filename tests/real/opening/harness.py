@@ -1,7 +1,5 @@
 """Machines with several real processes, each of which calls `coord.open`."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any

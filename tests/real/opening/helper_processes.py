@@ -1,7 +1,5 @@
 """Checks whether a helper process has exited, and whether it serves while its application is blocked."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import shlex

@@ -3,8 +3,6 @@
 Run as a program: `python -m real.opening.inheriting DIRECTORY`.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Shared by the scenarios that fork. `fork_scenarios.py` runs each in a process and a directory of its own."""
 
-from __future__ import annotations
-
 import os
 import signal
 import traceback

@@ -1,7 +1,5 @@
 """A worker and its member do not grow with the amount of work that they have done."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

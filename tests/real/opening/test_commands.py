@@ -1,7 +1,5 @@
 """The `coord` command reaches whichever worker runs the member, including after a takeover."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The locks of a process that died on the member's own machine are released immediately, not after the TTL."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

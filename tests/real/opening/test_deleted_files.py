@@ -1,7 +1,5 @@
 """A cleanup deletes the files of a running member. It says so, and the advised backup rescues the data."""
 
-from __future__ import annotations
-
 import json
 import logging
 from pathlib import Path

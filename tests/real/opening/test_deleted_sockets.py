@@ -1,7 +1,5 @@
 """A tmp cleaner deletes socket files and lock files while the workers of a host run."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import stat

@@ -1,7 +1,5 @@
 """A call that starts a lazy or forked handle returns within its own timeout, and the start continues."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import threading

@@ -1,7 +1,5 @@
 """A process forks while its member runs. The child raises ForkedError or attaches, and the parent is unaffected."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

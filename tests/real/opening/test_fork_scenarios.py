@@ -1,7 +1,5 @@
 """Every registration continues in a forked child or ends with an error, and the child keeps no file descriptor."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A handle from `from_env` in each deployment, and the `coord` command with the same variables."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import queue

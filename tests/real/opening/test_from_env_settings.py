@@ -1,7 +1,5 @@
 """Which deployment `from_env` chooses, and its errors. Nothing is started."""
 
-from __future__ import annotations
-
 import inspect
 import os
 import re

@@ -1,7 +1,5 @@
 """A data directory inside the application's checkout must not end up in its repository."""
 
-from __future__ import annotations
-
 import subprocess
 
 import coord

@@ -1,7 +1,5 @@
 """From one machine to three: the procedure in docs/operations/fixed-machines.md, and what happens without it."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`mode="process"`: the member runs in a helper process."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

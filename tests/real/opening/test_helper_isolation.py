@@ -1,7 +1,5 @@
 """The helper process assumes nothing about the application, and an automatic move is invisible to the application."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

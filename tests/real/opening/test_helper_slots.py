@@ -1,7 +1,5 @@
 """The workers of a host do not all start a helper process when the member is missing."""
 
-from __future__ import annotations
-
 import os
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """A data directory is deleted or moved while in use, which would let a second process run the same member."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The member that a `coord.open` handle attaches to: it prefers the local member, and returns to it."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

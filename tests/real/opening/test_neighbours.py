@@ -1,7 +1,5 @@
 """Members on one machine, with separate directories. When one is killed, the others release its locks immediately."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

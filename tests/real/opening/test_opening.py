@@ -1,7 +1,5 @@
 """`coord.open` in one process: arguments, roles, errors and cleanup. Two handles stand for two processes."""
 
-from __future__ import annotations
-
 import errno
 import inspect
 import os

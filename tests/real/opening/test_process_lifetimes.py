@@ -3,8 +3,6 @@
 Sessions outlast the tests, so no lock is released by expiry.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -4,8 +4,6 @@
 COORD_ROUNDS=20 makes the other tests longer.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import tempfile

@@ -1,7 +1,5 @@
 """After a restart, a read returns the last write in the member's log, and first waits for the member to catch up."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest

@@ -1,7 +1,5 @@
 """A relative data directory does not become a second group when the application starts in another directory."""
 
-from __future__ import annotations
-
 import asyncio
 import runpy
 import sys

@@ -1,7 +1,5 @@
 """`start()` on a running `coord.open` handle, and a restart after `stop()`."""
 
-from __future__ import annotations
-
 import sqlite3
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A copy of a data directory neither proves that a process has died, nor sets fencing tokens back."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Settings that would accidentally give a machine its own group prevent its start, and no message has their values."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`stop()` aborts a start in progress or waits for it, and a start in the background logs its failures."""
 
-from __future__ import annotations
-
 import logging
 import os
 import signal

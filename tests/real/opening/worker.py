@@ -1,7 +1,5 @@
 """A `coord.open` worker that executes JSON requests, like `support.member_program`."""
 
-from __future__ import annotations
-
 import json
 import logging
 import os

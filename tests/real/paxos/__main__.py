@@ -1,8 +1,6 @@
 """Compares registers with the config map on three processes: latency, throughput, fairness and failover gaps. Takes
 about two minutes."""
 
-from __future__ import annotations
-
 import argparse
 import tempfile
 import time

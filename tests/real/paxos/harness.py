@@ -1,7 +1,5 @@
 """A group of the processes of `real.paxos.member`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from support.member_processes import Group

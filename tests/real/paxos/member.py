@@ -1,7 +1,5 @@
 """A member in a process of its own that uses registers, and takes part in three-phase commits."""
 
-from __future__ import annotations
-
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Registers through clients and commands, and while members are added, replaced and removed under load."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Registers and three-phase commits among processes that are killed, paused and partitioned."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from contextlib import closing

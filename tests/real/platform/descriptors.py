@@ -1,7 +1,5 @@
 """A process that runs out of file descriptors. Arguments: ``start LEFT``, ``attach``, ``bind`` or ``write``."""
 
-from __future__ import annotations
-
 import logging
 import os
 import resource

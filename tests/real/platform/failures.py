@@ -5,8 +5,6 @@ site failing each time. The next start on the same directory must succeed, and n
 with the number of call sites and the problems found.
 """
 
-from __future__ import annotations
-
 import _thread
 import errno
 import faulthandler

@@ -1,7 +1,5 @@
 """Runs a script as another user, who can read this Python and the checkout wherever they are. Only root can do that."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

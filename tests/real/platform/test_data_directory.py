@@ -1,7 +1,5 @@
 """Backups and metrics work in a path with spaces and non-ASCII letters."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -1,7 +1,5 @@
 """The programs that a developer runs on a laptop, end to end. Other tests cover the same in detail, but need Linux."""
 
-from __future__ import annotations
-
 import ctypes
 import json
 import re

@@ -1,7 +1,5 @@
 """Program names, waits, time zones, `coord doctor` without /proc, and the features that Windows refuses."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -1,7 +1,5 @@
 """A start that fails after it has opened the log releases the storage, so the next start succeeds."""
 
-from __future__ import annotations
-
 import errno
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 `COORD_PLACES=all` fails every system call site, instead of a sample.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """File locks, durable files and owner-only files behave alike on every operating system."""
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

@@ -1,7 +1,5 @@
 """Locks that must be free in a forked child, and threads that fork at the same time."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest

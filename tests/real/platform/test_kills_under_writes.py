@@ -1,7 +1,5 @@
 """Workers share a data directory with an awkward path, and lose no acknowledged write when the member is killed."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """A lock file that other processes probe between its creation and its lock."""
 
-from __future__ import annotations
-
 import os
 from contextlib import closing
 

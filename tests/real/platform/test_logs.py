@@ -1,7 +1,5 @@
 """Logging never blocks on a handler, and every dropped message is counted."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Iterator

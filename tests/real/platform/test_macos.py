@@ -1,7 +1,5 @@
 """Simulates macOS on Linux, by removing the system calls that macOS lacks and adding F_FULLFSYNC."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil

@@ -1,7 +1,5 @@
 """coord keeps working on an interpreter whose frames, bytecode or private names differ from CPython's."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect

@@ -1,7 +1,5 @@
 """Operators run commands as root and in containers, and supply files that other programs have written."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """A killed process is noticed with or without pidfds and /proc, and a live process is never taken for dead."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

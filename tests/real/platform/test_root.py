@@ -1,7 +1,5 @@
 """Root uses a service's data directory, as `sudo manage.py` does. The service must still be able to start."""
 
-from __future__ import annotations
-
 import os
 import sys
 import tempfile

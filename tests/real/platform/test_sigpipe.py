@@ -1,7 +1,5 @@
 """An application has restored the default action of SIGPIPE. No peer that disconnects may terminate it."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

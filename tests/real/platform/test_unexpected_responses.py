@@ -1,7 +1,5 @@
 """Another service temporarily listens at a member's address, such as a web server or a proxy without a backend."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from concurrent.futures import ThreadPoolExecutor

@@ -9,8 +9,6 @@ it. If the old primary keeps accepting writes after a failover, the lock checks 
 campaign needs Debian's `postgresql`, `pgbouncer` and `faketime`.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 from concurrent.futures import ThreadPoolExecutor

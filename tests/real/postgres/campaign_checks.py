@@ -1,7 +1,5 @@
 """Checks the histories of a deployment's workers. A violation raises AssertionError."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from coord.testing import history, linearizability

@@ -1,7 +1,5 @@
 """Worker processes on one PostgreSQL server, and the faults that the campaign and the regression tests share."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

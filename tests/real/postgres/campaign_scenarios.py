@@ -1,7 +1,5 @@
 """The scenarios of the campaign. Each injects faults into a deployment whose four workers are under load."""
 
-from __future__ import annotations
-
 import random
 import signal
 import time

@@ -1,7 +1,5 @@
 """PostgreSQL servers with a clock that can be stepped, or with a small disk."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

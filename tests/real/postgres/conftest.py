@@ -1,7 +1,5 @@
 """A PostgreSQL server for each test module, and a new group for each test."""
 
-from __future__ import annotations
-
 import secrets
 from contextlib import ExitStack
 

@@ -1,7 +1,5 @@
 """Runs `coord doctor` on a database."""
 
-from __future__ import annotations
-
 import json
 
 from support.command_line import run

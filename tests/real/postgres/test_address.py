@@ -1,7 +1,5 @@
 """PostgreSQL URLs as platforms and libraries write them. Nothing connects."""
 
-from __future__ import annotations
-
 import traceback
 from urllib.parse import quote, urlparse
 

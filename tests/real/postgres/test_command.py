@@ -1,7 +1,5 @@
 """The `coord` command on a group in PostgreSQL."""
 
-from __future__ import annotations
-
 import logging
 import secrets
 import signal

@@ -1,7 +1,5 @@
 """Snapshots, and the deletion of old rows. Large values reach a checkpoint in a few rows."""
 
-from __future__ import annotations
-
 import pytest
 
 import coord

@@ -1,7 +1,5 @@
 """The server ends the statements that their callers have given up, and the timeouts affect no other client."""
 
-from __future__ import annotations
-
 import time
 from contextlib import closing
 

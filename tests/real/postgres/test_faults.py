@@ -1,7 +1,5 @@
 """Failovers, restores, crashes and frozen workers. `python tests postgres` runs such faults under load."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import pytest

@@ -1,7 +1,5 @@
 """Forked workers and gevent, with the URL in COORD_ENDPOINTS."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

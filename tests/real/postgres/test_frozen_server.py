@@ -1,7 +1,5 @@
 """The commands that read the tables directly give up on a server that freezes after the login."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

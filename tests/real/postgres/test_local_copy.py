@@ -1,7 +1,5 @@
 """The metrics, the status report and async reads, which all use the process's copy of the state."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math

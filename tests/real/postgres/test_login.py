@@ -1,7 +1,5 @@
 """Logging in to real servers: refusals, retries, the first installation, privileges, TLS, sockets and poolers."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import secrets

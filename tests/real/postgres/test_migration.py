@@ -1,7 +1,5 @@
 """Moves a group between members and PostgreSQL with `coord snapshot save` and `coord snapshot restore`."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 import time

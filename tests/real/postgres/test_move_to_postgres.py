@@ -1,7 +1,5 @@
 """`coord move` from an embedded group to PostgreSQL. At no time may both groups accept writes."""
 
-from __future__ import annotations
-
 import itertools
 import secrets
 import subprocess

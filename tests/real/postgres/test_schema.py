@@ -1,7 +1,5 @@
 """Creating and upgrading the schema: beside logical replication, from revision 1, and in a copied database."""
 
-from __future__ import annotations
-
 import lzma
 import secrets
 import subprocess

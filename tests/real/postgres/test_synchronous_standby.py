@@ -1,7 +1,5 @@
 """A commit that stops waiting for the synchronous standby is visible on the primary, but a failover would lose it."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """Clock steps, and the time that passes while no worker runs. Stepping all clocks together imitates such a gap."""
 
-from __future__ import annotations
-
 import pytest
 
 from real.postgres.worker_fixtures import deploy  # noqa: F401

@@ -1,7 +1,5 @@
 """The size of the server's responses. The simulation tests how many requests and rows there are."""
 
-from __future__ import annotations
-
 import psycopg
 
 from coord._backends.postgres import sql

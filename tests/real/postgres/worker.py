@@ -1,7 +1,5 @@
 """A worker process for the fault tests. It serves the methods of `Worker`, and records its calls for the checkers."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import random

@@ -1,7 +1,5 @@
 """The fixture of the tests that need worker processes, and a server that they may damage."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 
 import pytest

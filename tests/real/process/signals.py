@@ -4,8 +4,6 @@ Usage: ``signals.py KIND PATH CALL HANDLER BEGIN STEP``. Prints a line of JSON w
 executes and the problems found.
 """
 
-from __future__ import annotations
-
 import faulthandler
 import json
 import os

@@ -1,7 +1,5 @@
 """Applications drop their coordinators, rerun notebook cells, pickle handles, and fork from C."""
 
-from __future__ import annotations
-
 import gc
 import os
 import pickle

@@ -1,7 +1,5 @@
 """At exit, work finishes first and can use executors. The rest of the exit keeps its order, and can use coord."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """The garbage collector may run a finalizer on any thread, including the loop thread that all callers wait for."""
 
-from __future__ import annotations
-
 import gc
 from pathlib import Path
 from typing import Any

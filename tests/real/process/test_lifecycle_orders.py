@@ -1,7 +1,5 @@
 """Every order of start, first use, failure, stop, fork and exit, against a backend that opens nothing."""
 
-from __future__ import annotations
-
 import os
 import threading
 from itertools import product

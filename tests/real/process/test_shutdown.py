@@ -1,7 +1,5 @@
 """A process that exits without calling `stop()` still closes its sessions."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import threading

@@ -1,7 +1,5 @@
 """The kernel may deliver a signal to any thread. The handler must run even while the main thread waits in coord."""
 
-from __future__ import annotations
-
 import tempfile
 
 import pytest

@@ -3,8 +3,6 @@
 `COORD_PLACES=all` delivers a signal at every line of each API call, instead of a sample.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """SIGTERM during an endless `wait()` lets the running work finish, and then ends the process by that signal."""
 
-from __future__ import annotations
-
 import signal
 
 import pytest

@@ -1,7 +1,5 @@
 """The log of a stop shows which code still runs, and for how long it was awaited."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

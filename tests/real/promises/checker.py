@@ -1,7 +1,5 @@
 """Checks the promises to one kind of work. Each check reads only the journal, and yields its violations."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from real.promises.journal import NEVER, ROWS, History

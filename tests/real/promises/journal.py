@@ -1,7 +1,5 @@
 """The journal that all processes of a scenario append to. They share the machine's monotonic clock."""
 
-from __future__ import annotations
-
 import json
 import math
 import time

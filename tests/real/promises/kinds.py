@@ -1,7 +1,5 @@
 """The rows of the table: each kind of protected work, and the groups that faults and exceptions refer to."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any

@@ -4,8 +4,6 @@ By default, running code is told to stop before its successor starts, a job is d
 row, and work resumes after the fault. `EXCEPTIONS` weakens these promises, and `ADDITIONS` has further ones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
 

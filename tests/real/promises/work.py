@@ -4,8 +4,6 @@ A run handles half its rows immediately, and the rest at the step "finish", so e
 then returns, and other work continues until it is told to stop. As a program, this module runs under a `coord` command.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

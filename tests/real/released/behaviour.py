@@ -4,8 +4,6 @@ Each program prints the line "exiting" just before its stop or exit starts, and 
 three reserved loopback ports from `FREE_PORTS`.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from importlib.util import find_spec

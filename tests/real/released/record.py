@@ -1,7 +1,5 @@
 """Records how the ordinary programs behave on a release, which is taken from git."""
 
-from __future__ import annotations
-
 import argparse
 import io
 import json

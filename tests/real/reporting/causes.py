@@ -1,7 +1,5 @@
 """Functions that each cause one problem in a new group."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import itertools

@@ -1,7 +1,5 @@
 """Fixtures for the tests of what each backend reports."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

@@ -1,7 +1,5 @@
 """Fills a group with jobs, elections, shards and locks that stay in their various states."""
 
-from __future__ import annotations
-
 import threading
 from datetime import UTC, datetime, timedelta
 

@@ -1,7 +1,5 @@
 """Makes PostgreSQL or etcd refuse writes as a full server does, while reads keep working."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing, contextmanager
 from http.client import HTTPConnection

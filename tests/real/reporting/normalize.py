@@ -1,7 +1,5 @@
 """Replaces the parts of coord's output that differ between runs. The results are lines for the golden files."""
 
-from __future__ import annotations
-
 import json
 import re
 

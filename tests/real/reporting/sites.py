@@ -1,7 +1,5 @@
 """A new group on one backend, with its coordinators and commands."""
 
-from __future__ import annotations
-
 import json
 import sys
 import tempfile

@@ -5,8 +5,6 @@ Scripts and alerts depend on this output. After an intended change, run
 `pytest tests/real/reporting/test_output.py --rewrite` and review the diff.
 """
 
-from __future__ import annotations
-
 import difflib
 import re
 import time

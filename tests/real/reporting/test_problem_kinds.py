@@ -3,8 +3,6 @@
 A new kind needs a row in `ROWS`, and an entry in `IMPOSSIBLE` for the backends on which it cannot occur.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 from collections.abc import Callable

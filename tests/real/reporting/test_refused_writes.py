@@ -1,7 +1,5 @@
 """The commands and the workers report a problem while the store refuses writes, and clear it afterwards."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 

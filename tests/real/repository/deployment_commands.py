@@ -1,7 +1,5 @@
 """The programs of docs/guides/frameworks.md, and the commands and settings with which they start."""
 
-from __future__ import annotations
-
 from textwrap import indent
 
 from real.repository.guide_programs import snippet

@@ -4,8 +4,6 @@ The programs use `from_env` with the printed data directory. The group's member 
 outlives the programs.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from pathlib import Path

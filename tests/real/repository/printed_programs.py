@@ -3,8 +3,6 @@
 The programs run unchanged. Environment variables select the deployment, and each program has its own group.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import signal

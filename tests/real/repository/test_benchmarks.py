@@ -1,7 +1,5 @@
 """Smoke tests for the benchmarks, which must also clean up after an interruption."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -3,8 +3,6 @@
 Differences from the page: paths are temporary, servers listen on Unix sockets or loopback, and waits are shorter.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Run the code blocks in docs/, compare the reference tables with the code, and fail if a page has untested code."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

@@ -1,7 +1,5 @@
 """Every example runs without arguments and prints the expected output."""
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

@@ -5,8 +5,6 @@ tests/real/fencing/test_guards.py has their edge cases.
 
 # ruff: noqa: F811
 
-from __future__ import annotations
-
 import re
 
 import pytest

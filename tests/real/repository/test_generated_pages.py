@@ -1,7 +1,5 @@
 """The generated pages of the manual match the code."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """`import coord` loads the whole library, so a process survives the replacement or removal of the package."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -5,8 +5,6 @@ test_deployment_guide.py runs the servers of frameworks.md.
 
 # ruff: noqa: F811
 
-from __future__ import annotations
-
 import re
 import signal
 from importlib.util import find_spec

@@ -1,7 +1,5 @@
 """Runs the recipes of docs/guides/leader-recipes.md as printed, each through a change of leader."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from functools import partial

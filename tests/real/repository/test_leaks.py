@@ -1,7 +1,5 @@
 """Tests for `support.leaks`, which run pytest on a small suite that leaks."""
 
-from __future__ import annotations
-
 import re
 import sys
 from pathlib import Path

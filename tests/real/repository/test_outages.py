@@ -3,8 +3,6 @@
 In the slow tests, all programs share each outage. Pass `-rP` to see the result of every program.
 """
 
-from __future__ import annotations
-
 import faulthandler
 import signal
 import tempfile

@@ -1,7 +1,5 @@
 """Tests for the suite's pytest plugins, which decide whether a test has to run and explain its failure."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

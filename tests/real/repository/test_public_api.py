@@ -1,7 +1,5 @@
 """Pins the public names, signatures and defaults, so that any change of the API fails a test."""
 
-from __future__ import annotations
-
 import dataclasses
 import inspect
 import subprocess

@@ -1,7 +1,5 @@
 """The README and the index agree with the manual."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """The command `python tests repeat`."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import tempfile

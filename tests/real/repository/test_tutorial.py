@@ -3,8 +3,6 @@
 Two things differ from a reader's setup: coord is already installed, and the ports are free ones.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Keys and groups that use them."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path

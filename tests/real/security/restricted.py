@@ -1,7 +1,5 @@
 """Creates a client whose key has limited permissions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """A group with keys, in this process, over real sockets."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import coord

@@ -1,7 +1,5 @@
 """Authentication and encryption, with real members and sockets."""
 
-from __future__ import annotations
-
 import select
 import socket
 import socketserver

@@ -1,7 +1,5 @@
 """A job needs permissions only for its lock and its own keys under three prefixes."""
 
-from __future__ import annotations
-
 import pytest
 
 import coord

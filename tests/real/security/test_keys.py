@@ -1,7 +1,5 @@
 """Key files: which are accepted, which are rejected, and that secrets are never displayed."""
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The permissions of client keys: access by prefix, and membership changes only for admins."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Two allowed keys with different permissions. Nothing passes from one key to the other, whatever a peer chooses."""
 
-from __future__ import annotations
-
 import time
 from contextlib import ExitStack
 

@@ -1,7 +1,5 @@
 """Plants secrets in every user input, and searches all errors, logs and metrics for them."""
 
-from __future__ import annotations
-
 import logging
 import os
 import traceback

@@ -1,7 +1,5 @@
 """The permissions that docs/advanced/permissions.md lists for shards are sufficient."""
 
-from __future__ import annotations
-
 import pytest
 
 import coord

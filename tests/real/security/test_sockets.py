@@ -1,7 +1,5 @@
 """Local sockets need no key, so only their owner may open them, whatever the umask is."""
 
-from __future__ import annotations
-
 import os
 import stat
 import tempfile

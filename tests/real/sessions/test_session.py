@@ -1,7 +1,5 @@
 """How a health check renews the session. Its effects are in `tests/real/conformance/test_session.py`."""
 
-from __future__ import annotations
-
 import pytest
 
 import coord

@@ -1,7 +1,5 @@
 """Synced appends to a preallocated file on a real disk."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

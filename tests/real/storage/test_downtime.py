@@ -1,7 +1,5 @@
 """On one machine, TTLs run while no process does, and no wait that protects a lock becomes shorter."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Real processes on a real disk: two on one directory, a forked child, and kill -9 in the middle of writing."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -1,7 +1,5 @@
 """Which real members skip the syncs of lock commands, and how they start after a failure."""
 
-from __future__ import annotations
-
 import errno
 import logging
 import shutil

@@ -1,8 +1,6 @@
 """The sync thread: it does not block callers, keeps writes in order, stops after a failure, and never blocks
 `close`."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A seed produces the same trace in every process, under every hash seed."""
 
-from __future__ import annotations
-
 import functools
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Inside `coord.testing.in_memory`, a test can trigger a schedule, and can retry a failed job without waiting."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Inside `coord.testing.in_memory`, an item of a schedule set runs only when the test triggers it."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The pytest plugin, tested in separate pytest processes as a user would run it."""
 
-from __future__ import annotations
-
 import configparser
 import json
 import os

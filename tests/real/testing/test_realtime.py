@@ -1,7 +1,5 @@
 """A group in real time uses threads, but no sockets or files."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

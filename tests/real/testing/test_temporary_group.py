@@ -1,7 +1,5 @@
 """A test run gets a temporary group, unless it selects the real one. A production process never gets that group."""
 
-from __future__ import annotations
-
 import os
 import select
 import socket

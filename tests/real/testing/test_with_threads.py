@@ -1,7 +1,5 @@
 """The virtual-time tests of `coord.testing.Group`, repeated in real time with threads."""
 
-from __future__ import annotations
-
 import pytest
 
 from simulated.testing.group_cases import GroupCases, group, make  # noqa: F401  # fixtures

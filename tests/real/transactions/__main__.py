@@ -1,7 +1,5 @@
 """Run the crash matrix, or measure commits. The matrix logs each cell to stderr and prints a summary to stdout."""
 
-from __future__ import annotations
-
 import argparse
 import logging
 import sys

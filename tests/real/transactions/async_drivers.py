@@ -1,7 +1,5 @@
 """Connections and sessions of the asynchronous drivers."""
 
-from __future__ import annotations
-
 import sqlalchemy
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 

@@ -1,7 +1,5 @@
 """The databases and drivers on which the tests of transactions run, and a transaction that uses them."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack, closing
 from functools import partial
 

@@ -1,7 +1,5 @@
 """A PostgreSQL server for each test module, and a single-member group for each test."""
 
-from __future__ import annotations
-
 import secrets
 import zlib
 

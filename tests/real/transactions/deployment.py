@@ -1,7 +1,5 @@
 """The PostgreSQL servers of one crash matrix setup, as clients reach them."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack, closing
 
 from support.databases import Postgres, template

@@ -1,7 +1,5 @@
 """Checks of the Django participant. They run in a subprocess, because a process can set Django up only once."""
 
-from __future__ import annotations
-
 import json
 import sys
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """A Django project with ATOMIC_REQUESTS, which runs its tests as `manage.py test` does."""
 
-from __future__ import annotations
-
 import json
 import sys
 import threading

@@ -1,7 +1,5 @@
 """The FastAPI example with asyncpg as its only driver. A worker kills itself in the middle of the commit of order 2."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

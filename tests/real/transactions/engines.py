@@ -1,7 +1,5 @@
 """Creates a SQLAlchemy engine for a database of the tests."""
 
-from __future__ import annotations
-
 import sqlalchemy
 
 

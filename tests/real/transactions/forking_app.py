@@ -1,7 +1,5 @@
 """A child that is forked inside a transaction block must not use its connections, however it leaves the block."""
 
-from __future__ import annotations
-
 import os
 import sys
 import warnings

@@ -1,7 +1,5 @@
 """Runs many cells of the crash matrix in concurrent harnesses, and prints a summary."""
 
-from __future__ import annotations
-
 import math
 import multiprocessing
 import sys

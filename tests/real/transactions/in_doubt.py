@@ -1,7 +1,5 @@
 """Leaves a transaction in doubt, as a worker does that dies during a commit."""
 
-from __future__ import annotations
-
 import pytest
 import sqlalchemy
 from sqlalchemy import orm

@@ -3,8 +3,6 @@
 Each side is a `coord.open` worker with keys, attached to a group of one, so that no network hides a change.
 """
 
-from __future__ import annotations
-
 import random
 import statistics
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """A process of `real.transactions.latency`. It must use only the API that older revisions have."""
 
-from __future__ import annotations
-
 import secrets
 import time
 from functools import partial

@@ -5,8 +5,6 @@ coordinator is a second worker on one host. With PostgreSQL, a transaction has t
 In marker mode, the stops named "decision" refer to the intent that the group records. A cell is one stop and one fault.
 """
 
-from __future__ import annotations
-
 import secrets
 import time
 from contextlib import ExitStack, closing, contextmanager

@@ -1,7 +1,5 @@
 """Measures the latency of a commit and of its parts, interleaved, on the leader of three processes."""
 
-from __future__ import annotations
-
 import secrets
 import statistics
 import time

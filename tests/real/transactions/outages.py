@@ -1,7 +1,5 @@
 """Breaks the connection of an ORM at a chosen step of a transaction."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from itertools import product
 

@@ -1,7 +1,5 @@
 """Transactions with SQLAlchemy's AsyncSession and with asyncpg, through `coord.aio`."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import secrets

@@ -1,7 +1,5 @@
 """A Django connection behaves as with `atomic()`, and is usable after every failure."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 import subprocess

@@ -1,7 +1,5 @@
 """The private names of database libraries that coord uses still behave as coord expects, and their loss is safe."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A transaction reports the right outcome if the application or its framework forks, cancels, closes or misuses it."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from contextlib import closing, suppress

@@ -1,7 +1,5 @@
 """Transactions on each kind of coordinator, with asyncio and ORMs, and through `coord txn`."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sqlite3

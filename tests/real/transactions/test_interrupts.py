@@ -1,7 +1,5 @@
 """An interrupt that leaves psycopg in the middle of a call does not leave a prepared branch."""
 
-from __future__ import annotations
-
 import math
 from unittest.mock import Mock
 

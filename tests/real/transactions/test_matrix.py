@@ -1,7 +1,5 @@
 """A sample of the crash matrix; `python tests transactions` runs all of it."""
 
-from __future__ import annotations
-
 import pytest
 
 from real.transactions.matrix import Harness

@@ -1,7 +1,5 @@
 """Every kind of resource in every mode, with and without `coord.aio`: a mode that an error recommends is accepted."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import sqlite3

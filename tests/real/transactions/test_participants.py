@@ -1,7 +1,5 @@
 """Each driver passes `check_participant`, and no driver behaviour causes an unreported partial commit."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing, suppress
 

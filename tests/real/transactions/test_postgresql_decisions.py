@@ -1,7 +1,5 @@
 """PostgreSQL's decision table: where it is, which permissions it needs, and that it causes no conflicts."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 

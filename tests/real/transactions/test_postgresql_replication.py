@@ -1,7 +1,5 @@
 """A write that decides a transaction counts only when the synchronous standby has confirmed it."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """The PostgreSQL participants detect a transaction that has ended, and leave no state in the session."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing, suppress
 

@@ -1,7 +1,5 @@
 """The `connect` of `transactions.register`: pools, databases that are down, and standbys."""
 
-from __future__ import annotations
-
 import threading
 from contextlib import closing, contextmanager
 

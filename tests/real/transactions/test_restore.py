@@ -1,7 +1,5 @@
 """Transactions after `coord snapshot restore` and `coord recover`: a new group guesses no outcome of an older one."""
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from contextlib import ExitStack, contextmanager

@@ -1,7 +1,5 @@
 """Which errors are retryable, for each driver and ORM. Each error comes from a real database."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 import threading

@@ -1,7 +1,5 @@
 """The test servers must produce the conditions that other tests rely on."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 
 import psycopg

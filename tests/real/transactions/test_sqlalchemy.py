@@ -1,7 +1,5 @@
 """A Session takes part with one engine, and is usable after every failure, with its pool and settings unchanged."""
 
-from __future__ import annotations
-
 from contextlib import closing, nullcontext, suppress
 
 import pytest

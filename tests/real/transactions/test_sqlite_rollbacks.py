@@ -1,7 +1,5 @@
 """SQLite rolls a transaction back by itself after some errors. That must not be confused with a commit in the block."""
 
-from __future__ import annotations
-
 import asyncio
 import resource
 import sqlite3

@@ -1,7 +1,5 @@
 """The FastAPI example with an AsyncSession, in uvicorn's workers."""
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A `coord.open` worker of the crash matrix. It recovers the databases, or runs transactions that stop at a step."""
 
-from __future__ import annotations
-
 import json
 import logging
 import os

@@ -1,7 +1,5 @@
 """Fixtures for each kind of transport, and for members in subprocesses."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from pathlib import Path
 

@@ -4,8 +4,6 @@ It reads one command from each line of stdin: "fork", "fork and exit" (through t
 "fork and stay", "receive" or "close". It exits when stdin is closed.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 

@@ -4,8 +4,6 @@ The line "close" closes the transport, but the process continues. After the line
 a second, as a long call into a C extension does.
 """
 
-from __future__ import annotations
-
 import ctypes
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Network namespaces whose links can be given a bandwidth limit, a delay and packet loss."""
 
-from __future__ import annotations
-
 import json
 
 from real.transports import delay_line

@@ -1,7 +1,5 @@
 """Address parsing and its errors, and name resolution outside the loop's thread."""
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

@@ -1,7 +1,5 @@
 """The contract of `coord.transports.base`, checked for every transport."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import deque

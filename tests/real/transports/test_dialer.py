@@ -1,7 +1,5 @@
 """`Dialer`, the transport of clients, and a member's replies over the connection on which a request arrived."""
 
-from __future__ import annotations
-
 import socket
 import stat
 import struct

@@ -1,7 +1,5 @@
 """A peer is reported as GONE only on evidence: its operating system refuses a new connection."""
 
-from __future__ import annotations
-
 import errno
 import os
 import signal

@@ -1,7 +1,5 @@
 """Whatever unknown peers send, members keep communicating, and no malformed frame is delivered."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import resource

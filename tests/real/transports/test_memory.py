@@ -1,7 +1,5 @@
 """The in-memory network: a seed determines the faults, and each fault has its documented effect."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import random

@@ -3,8 +3,6 @@
 libzmq's own thread sends a greeting even while the application is busy. A paused process sends nothing.
 """
 
-from __future__ import annotations
-
 import errno
 import select
 import signal

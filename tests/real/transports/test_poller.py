@@ -1,7 +1,5 @@
 """`Poller` runs handlers and loses no wake-up, with an eventfd and with the fallback to a pipe."""
 
-from __future__ import annotations
-
 import os
 import select
 import threading

@@ -1,7 +1,5 @@
 """Errors at startup explain their remedy, and closing a transport leaks nothing."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

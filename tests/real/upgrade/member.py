@@ -1,7 +1,5 @@
 """Like `support.member_program`, but also reports protocol versions. `PYTHONPATH` selects the release."""
 
-from __future__ import annotations
-
 import json
 import logging
 import os

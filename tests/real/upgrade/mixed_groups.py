@@ -1,7 +1,5 @@
 """A group of real processes that run different releases."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable

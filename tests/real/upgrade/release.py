@@ -4,8 +4,6 @@ The command, `put_reversed`, represents any feature that a later version may add
 command; see CONTRIBUTING.md.
 """
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """This release's commands for the config map and for backups, with a running member of the previous release."""
 
-from __future__ import annotations
-
 import json
 import signal
 import tempfile

@@ -1,7 +1,5 @@
 """Files of a newer format are rejected with their version and left unchanged. They are not treated as corrupt."""
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Callable

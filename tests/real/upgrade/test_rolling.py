@@ -1,7 +1,5 @@
 """Rolling upgrades of real processes to a hypothetical next release (`real.upgrade.release`)."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from pathlib import Path

@@ -5,8 +5,6 @@ that is no older than the state of the client's last read, and no older than `ag
 read without `max_age` must be current, unless the client caches its keys.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left
 from collections import Counter

@@ -4,8 +4,6 @@ Frames are lost, duplicated and delayed, members die and restart, links are cut 
 is a real `Remote` with a workload that its responses drive. Assertions check the safety properties during the run.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import replace

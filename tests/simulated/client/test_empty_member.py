@@ -1,7 +1,5 @@
 """A member without data does not answer from its empty copy."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

@@ -1,7 +1,5 @@
 """Busy clients return to a member that was down, and then stay there."""
 
-from __future__ import annotations
-
 from collections import Counter
 from functools import partial
 

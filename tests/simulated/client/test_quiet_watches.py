@@ -1,7 +1,5 @@
 """Watches of unchanged keys survive a move to another member, and cost nothing when other keys are written."""
 
-from __future__ import annotations
-
 import sys
 from dataclasses import replace
 

@@ -3,8 +3,6 @@
 `simulated.client.simulation` checks the invariants during the run. This module checks the final state.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from coord._consensus.machine.values import decode_value

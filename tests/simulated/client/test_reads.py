@@ -1,7 +1,5 @@
 """A client's reads never go back and are as fresh as `age()` and `max_age` promise, whatever it caches."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

@@ -1,7 +1,5 @@
 """The data of the status page: jobs, the connections of a follower, and its size."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """A member's own callers, its clients, the status page and the `coord` command get the same answers to a query."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial

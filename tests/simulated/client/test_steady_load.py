@@ -1,7 +1,5 @@
 """Clients that keep writing get a reply to every earlier write soon after frames are no longer dropped."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

@@ -1,7 +1,5 @@
 """Config map updates that compete with other writers."""
 
-from __future__ import annotations
-
 from functools import partial
 from unittest.mock import Mock
 

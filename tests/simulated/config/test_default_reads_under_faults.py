@@ -1,7 +1,5 @@
 """Reads without any option are linearizable while members are partitioned, killed and restarted."""
 
-from __future__ import annotations
-
 import math
 import random
 from collections import Counter

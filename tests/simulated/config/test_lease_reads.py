@@ -1,7 +1,5 @@
 """A leader with a lease serves linearizable reads in the caller's thread, and never returns stale data."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

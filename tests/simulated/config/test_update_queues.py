@@ -1,7 +1,5 @@
 """The queues of `update`: callers wait while a queue advances, and pass a holder that is stuck."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

@@ -1,7 +1,5 @@
 """The error of a call with several requests names the caller's timeout, and blames only a member that had time."""
 
-from __future__ import annotations
-
 import pytest
 
 import coord

@@ -1,7 +1,5 @@
 """Run scenarios of elastic groups in virtual time, or find the first seed that catches each mutant."""
 
-from __future__ import annotations
-
 import argparse
 import gc
 import logging

@@ -1,7 +1,5 @@
 """Simulated DNS: one name whose records change over time, and each pod's resolver."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection
 

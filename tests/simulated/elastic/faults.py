@@ -1,7 +1,5 @@
 """Random faults for an elastic group."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from coord.testing.network import between

@@ -1,7 +1,5 @@
 """Mutants of the rules that prevent a second group, a shrinking quorum or a falling token."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 Each scenario returns its measurements. By default it repeats its step only a few times, so that many seeds are cheap.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from dataclasses import dataclass, replace

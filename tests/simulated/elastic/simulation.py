@@ -12,8 +12,6 @@ it runs the leave protocol at a clean stop, and gives a removed member an empty 
     sim.finish()
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The wait before an elastic group's first grant, and what the group reports about itself."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 

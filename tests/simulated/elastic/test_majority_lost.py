@@ -1,7 +1,5 @@
 """An elastic group that loses its majority waits, or with "recover" continues as exactly one new group."""
 
-from __future__ import annotations
-
 import logging
 import math
 import random

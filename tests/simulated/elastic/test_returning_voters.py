@@ -1,7 +1,5 @@
 """Restarted voters do not revive a group that was recovered without them, and otherwise elect a leader as usual."""
 
-from __future__ import annotations
-
 import pytest
 
 from coord._consensus.raft import election

@@ -1,7 +1,5 @@
 """Runs every scenario and every mutant of elastic groups with a few seeds. `python tests elastic` runs more."""
 
-from __future__ import annotations
-
 import pytest
 
 from simulated.elastic.mutants import MUTANTS, first_catch

@@ -1,7 +1,5 @@
 """Records the calls of a candidate's hooks, and checks their order."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 

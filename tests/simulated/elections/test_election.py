@@ -1,7 +1,5 @@
 """The election API: campaigning, leading, resigning and observing."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any

@@ -4,8 +4,6 @@ Each `on_elected` call is followed by exactly one `on_revoked` call. Leaderships
 only after the previous leader's work has stopped.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator
 

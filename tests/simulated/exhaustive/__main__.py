@@ -3,8 +3,6 @@
 Messages can always be lost, repeated and reordered without limit, so there are no options for that.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 

@@ -15,8 +15,6 @@ The frozen form abstracts from three things:
 - *Order.* The messages of one iteration are unordered, because the network does not keep their order either.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from functools import cache

@@ -8,8 +8,6 @@ crash within an iteration adds no states, because an unsent message equals a los
 one that was not synced.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any
 from unittest import mock

@@ -3,8 +3,6 @@
 Update the numbers when you change the core's behaviour.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from simulated.exhaustive.mutants import CHANGING, FOLLOWER_AHEAD, FORWARDED_SLOWLY, ROUND_TRIP, TWO_LEAD, WITH_LEARNER

@@ -3,8 +3,6 @@
 A mutant replaces some source text in a function. Applying it fails if that text no longer exists.
 """
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
 from typing import Any

@@ -4,8 +4,6 @@
 what is durable, and it votes once per term.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import cache
 from typing import NamedTuple

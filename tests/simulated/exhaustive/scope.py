@@ -1,7 +1,5 @@
 """The bounds and the initial state of a search."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from coord._consensus.raft.batch import COMMANDS, NOOP

@@ -21,8 +21,6 @@ Loss, reordering and duplication therefore need no steps of their own, and no me
 Because the search is breadth-first, the first violation has the shortest trace, not counting free responses.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

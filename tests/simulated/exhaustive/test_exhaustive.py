@@ -3,8 +3,6 @@
 ``python tests exhaustive --known`` also searches the larger scopes.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

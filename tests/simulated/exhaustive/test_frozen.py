@@ -3,8 +3,6 @@
 Each assumption is compared with live cores on long random walks.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from dataclasses import replace

@@ -5,8 +5,6 @@ timestamps are reset before each iteration, as in the search. A violation that r
 core, not in the search.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any

@@ -1,7 +1,5 @@
 """Typical first calls: a job, a read right after the start, and a busy lock."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 

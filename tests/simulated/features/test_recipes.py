@@ -1,7 +1,5 @@
 """Party, Barrier, DoubleBarrier and Counter under kills, partitions, lost sessions and leader changes."""
 
-from __future__ import annotations
-
 import gc
 import math
 import threading

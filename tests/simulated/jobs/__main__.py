@@ -7,8 +7,6 @@ The others run at full length: an interval of 1 s, or a daily and a monthly job.
 The scheduler's tests run twice: on members, and on clients, which is what the workers of `from_env` are.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import logging

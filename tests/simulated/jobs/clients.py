@@ -4,8 +4,6 @@ The clients and the members run the production code. This module plays the opera
 worker's death to its member, and restarts a member in another worker.
 """
 
-from __future__ import annotations
-
 import logging
 from contextlib import ExitStack
 from string import ascii_lowercase

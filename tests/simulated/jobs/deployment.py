@@ -1,7 +1,5 @@
 """Workers with schedules on a group in virtual time. Each worker runs a member, and has a wall clock of its own."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, replace
 from datetime import datetime

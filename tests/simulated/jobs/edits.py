@@ -3,8 +3,6 @@
 Each write of a record is checked when the group applies it.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from contextlib import suppress

@@ -3,8 +3,6 @@
 Every due time must run exactly once, or as the rules say after an outage. The keys and the memory must stay bounded.
 """
 
-from __future__ import annotations
-
 import gc
 import logging
 import math

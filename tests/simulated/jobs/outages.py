@@ -5,8 +5,6 @@
 - the schedule continues in any case.
 """
 
-from __future__ import annotations
-
 import random
 from contextlib import suppress
 from dataclasses import dataclass

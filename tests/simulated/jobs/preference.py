@@ -6,8 +6,6 @@ One worker can always do the job. The checker does not know the order of the wor
 - a broken worker gets no second attempt, unless the working workers have failed since its first.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from unittest.mock import patch

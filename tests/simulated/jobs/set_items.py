@@ -1,7 +1,5 @@
 """Declares a schedule set on simulated workers, and lists the due times and keys of its items."""
 
-from __future__ import annotations
-
 from coord._consensus.names import has_item
 from simulated.jobs.deployment import NOON, Run
 

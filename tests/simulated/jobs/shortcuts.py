@@ -1,7 +1,5 @@
 """Small functions that the tests of schedules share."""
 
-from __future__ import annotations
-
 from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.calls.caller import caller_of
 from coord._logs import logs

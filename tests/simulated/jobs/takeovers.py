@@ -8,8 +8,6 @@ Either the member dies alone, as in a helper process, or its worker dies with it
 The test code restarts the member. Only tests with real processes cover how workers take over a member.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from collections import Counter

@@ -1,7 +1,5 @@
 """Schedules across daylight saving, and on hosts whose clocks are wrong."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """Only a few jobs that are due together run at once, as each may need a database connection. No run is lost."""
 
-from __future__ import annotations
-
 import pytest
 
 from coord._extensions.jobs import crowding

@@ -1,7 +1,5 @@
 """`jitter`, `immediately`, `replace` and `unschedule`, and what the workers announce."""
 
-from __future__ import annotations
-
 import pytest
 
 import coord

@@ -1,7 +1,5 @@
 """Short forms of `python tests scheduling`. Each includes all outages."""
 
-from __future__ import annotations
-
 import pytest
 
 from simulated.jobs.deployment import DAY

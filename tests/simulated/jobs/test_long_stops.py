@@ -1,7 +1,5 @@
 """A missed run survives a stop, whereas a schedule that serving workers do not declare is hidden and then forgotten."""
 
-from __future__ import annotations
-
 import pytest
 
 import coord

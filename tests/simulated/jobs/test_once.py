@@ -1,7 +1,5 @@
 """Jobs run once per period, even if callers die, pause or disagree about the date."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Iterator
 from contextvars import Context

@@ -1,7 +1,5 @@
 """How a job's arguments, name, period key and result are handled."""
 
-from __future__ import annotations
-
 import enum
 import functools
 import inspect

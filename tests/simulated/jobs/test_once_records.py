@@ -1,7 +1,5 @@
 """How long the records of jobs last: with recurring keys, at the quota, across outages, and with wrong clocks."""
 
-from __future__ import annotations
-
 import itertools
 import sys
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """The statements about a run's future are true, and the commands that they recommend work."""
 
-from __future__ import annotations
-
 import argparse
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Which due times run: after deployments, outages, long runs and failures."""
 
-from __future__ import annotations
-
 import itertools
 import logging
 

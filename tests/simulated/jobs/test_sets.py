@@ -1,7 +1,5 @@
 """The rules of `schedule_set`. The workers are clients, whose runs can overlap in virtual time."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

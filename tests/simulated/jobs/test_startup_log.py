@@ -1,7 +1,5 @@
 """The log shows the time zone and the next run of each schedule once, however many workers start."""
 
-from __future__ import annotations
-
 from coord._extensions.jobs import startup_log
 from coord._logs import logs
 from simulated.jobs.deployment import NOON

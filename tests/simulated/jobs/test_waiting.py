@@ -1,7 +1,5 @@
 """Which worker starts a run, when the others step in, and that nothing polls meanwhile."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Locks, elections, jobs and schedules while a new or recovered group delays all grants (its gate is closed)."""
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Iterator

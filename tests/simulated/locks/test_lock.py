@@ -1,7 +1,5 @@
 """Locks in a group whose members die, pause, are partitioned and lose their sessions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Regression tests for known pitfalls of locks, leases and elections."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

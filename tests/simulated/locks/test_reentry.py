@@ -1,7 +1,5 @@
 """Re-entrant locks, and locks that a transaction keeps. real/contrib/test_django_plugin.py tests the transactions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Keys and holds with a TTL under clock drift and faults, and mutants that these tests must catch."""
 
-from __future__ import annotations
-
 import random
 from contextlib import contextmanager, suppress
 from unittest.mock import patch

@@ -4,8 +4,6 @@ The member, its storage, the restore detection and the clients are production co
 holders, a skipped lock-delay, a token or revision that does not increase, and a lost config write.
 """
 
-from __future__ import annotations
-
 import errno
 import math
 import random

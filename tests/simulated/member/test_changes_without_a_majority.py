@@ -1,7 +1,5 @@
 """The outcome of a membership change that is requested on a partitioned member."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """A sole member's shortcut for lock commands must be indistinguishable from the general path."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The log, in memory and on disk, stays proportional to the state, however large the written values are."""
 
-from __future__ import annotations
-
 import pytest
 
 import coord

@@ -1,7 +1,5 @@
 """A member starts from a log of any length without holding it in memory."""
 
-from __future__ import annotations
-
 import errno
 import tracemalloc
 

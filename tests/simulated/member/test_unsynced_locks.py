@@ -1,7 +1,5 @@
 """Lock commands without a sync: one scenario for each rule, a mutant for each rule, and crashes at any point."""
 
-from __future__ import annotations
-
 import errno
 from functools import partial
 

@@ -1,7 +1,5 @@
 """The group in virtual time that most of these tests use."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

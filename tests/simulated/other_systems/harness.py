@@ -1,7 +1,5 @@
 """Shared helpers: a state machine that the test drives directly, and functions for a virtual group."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import coord

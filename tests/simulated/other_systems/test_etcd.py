@@ -3,8 +3,6 @@
 Each test is named after the bug, and checks that coord behaves differently. The numbers are etcd's issue numbers.
 """
 
-from __future__ import annotations
-
 import pytest
 
 import coord

@@ -3,8 +3,6 @@
 Each test is named after the bug, and checks that coord behaves differently.
 """
 
-from __future__ import annotations
-
 import math
 
 import pytest

@@ -1,7 +1,5 @@
 """Run random schedules of registers or of three-phase commit, or report how each mutant is caught."""
 
-from __future__ import annotations
-
 import argparse
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """Checks that the calls on one register are linearizable, by searching their possible orders."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 

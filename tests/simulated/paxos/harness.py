@@ -1,7 +1,5 @@
 """Runs `coord._consensus.paxos` in isolation. Disks are lists, and the test controls the delivery of every frame."""
 
-from __future__ import annotations
-
 import math
 import random
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Mutants of registers and three-phase commit, each with the scenario or random schedule that catches it."""
 
-from __future__ import annotations
-
 from coord._consensus.machine.roster import Roster
 from coord._consensus.paxos import synod
 from coord._consensus.paxos.acceptor import Acceptor

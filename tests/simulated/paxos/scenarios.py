@@ -1,7 +1,5 @@
 """Scripted schedules that random search rarely finds. Each ends with a check, and catches at least one mutant."""
 
-from __future__ import annotations
-
 from coord._consensus.paxos.messages import ACCEPT, ACCEPTED, DROP, FORWARD
 from coord._consensus.paxos.operations import COLLECT, GET, INCREMENT, SET
 from simulated.paxos.checker import require

@@ -1,7 +1,5 @@
 """Random schedules with lost, duplicated and delayed frames, slow disks, power failures and acceptor changes."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """Decisions with a ttl: they expire, and never early."""
 
-from __future__ import annotations
-
 import pytest
 
 import coord

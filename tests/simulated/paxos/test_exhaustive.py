@@ -3,8 +3,6 @@
 Any message that was sent may arrive at any time or never, which covers every partition, pause and crash.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from functools import cache
 

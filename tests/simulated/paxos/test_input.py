@@ -1,7 +1,5 @@
 """Checks the validation of register messages, their wire and disk formats, and permissions on register names."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import msgpack

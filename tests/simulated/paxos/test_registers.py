@@ -1,7 +1,5 @@
 """Registers, decisions and three-phase commit, as their callers see them."""
 
-from __future__ import annotations
-
 import sqlite3
 
 import pytest

@@ -1,7 +1,5 @@
 """Random schedules with fixed seeds, scripted scenarios, and the mutants that they catch."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """Mutants that each remove one rule of the backend, to show that the checkers can fail."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from coord._backends.postgres.applier import Applier

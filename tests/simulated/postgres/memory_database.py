@@ -1,7 +1,5 @@
 """A database in memory with the semantics of `coord._backends.postgres.schema`, and a connection to it."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import dataclass, replace

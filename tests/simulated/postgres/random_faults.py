@@ -11,8 +11,6 @@ The runs stay within these assumptions, without which the backend's guarantees d
 - Shared holds have no TTL of their own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Runs a scenario, a seed or a mutant as a test."""
 
-from __future__ import annotations
-
 import pytest
 
 from simulated.postgres.backend_mutants import MUTANTS

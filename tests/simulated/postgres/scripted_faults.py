@@ -1,7 +1,5 @@
 """Faults that need exact timing. Each scenario passes on the real engine, and catches at least one mutant."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from coord._backends.postgres.body import decode

@@ -1,7 +1,5 @@
 """Scenarios for the rules of a recovery: who keeps a lock, how long the others wait, and which tokens they get."""
 
-from __future__ import annotations
-
 from coord._backends.postgres.body import Body, decode
 from coord._backends.postgres.link import RowId
 from coord._client.lock_request import GRANTED

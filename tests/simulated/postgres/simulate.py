@@ -1,7 +1,5 @@
 """Run the PostgreSQL backend in virtual time, under random faults, seed after seed."""
 
-from __future__ import annotations
-
 import argparse
 import gc
 import logging

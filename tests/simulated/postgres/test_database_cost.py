@@ -1,7 +1,5 @@
 """What a group costs the database: connections, rows and storage. Each scenario must fail without its rules."""
 
-from __future__ import annotations
-
 from functools import partial
 from unittest import mock
 

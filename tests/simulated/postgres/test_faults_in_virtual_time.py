@@ -3,8 +3,6 @@
 `python tests postgres-simulation` runs more seeds.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from simulated.postgres.backend_mutants import MUTANTS

@@ -1,7 +1,5 @@
 """A running process sends a refused password rarely, but in time to keep its locks."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 import pytest

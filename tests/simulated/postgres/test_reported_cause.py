@@ -1,7 +1,5 @@
 """The cause that a process reports while it can log in, but a lock on the tables blocks its requests."""
 
-from __future__ import annotations
-
 import pytest
 
 from coord._backends.postgres.link import Read

@@ -1,7 +1,5 @@
 """A process stops if it cannot follow the log, and all processes agree on the limits."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from unittest import mock
 

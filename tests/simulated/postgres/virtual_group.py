@@ -1,7 +1,5 @@
 """A database and its workers in virtual time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import ExitStack
 from typing import Any

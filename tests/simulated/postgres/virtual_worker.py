@@ -1,7 +1,5 @@
 """A process in virtual time: the real engine, and the part of `Loop` that drives it."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """When failing leaders and shard functions are problems, and what their records cost, in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import sys

@@ -1,7 +1,5 @@
 """A coordinator's session: its states, the events that end it, and the keys and holds that end with it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

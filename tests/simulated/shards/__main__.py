@@ -1,7 +1,5 @@
 """Run shards in virtual time under random kills, pauses and partitions of workers and members."""
 
-from __future__ import annotations
-
 import argparse
 import gc
 import logging

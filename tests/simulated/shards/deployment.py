@@ -1,7 +1,5 @@
 """Simulated members, and workers that share items as their clients. Safety is checked after every worker event."""
 
-from __future__ import annotations
-
 import math
 import traceback
 from collections import Counter

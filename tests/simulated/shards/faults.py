@@ -1,7 +1,5 @@
 """Shards under random kills, pauses and partitions of workers and members. `Deployment` checks safety throughout."""
 
-from __future__ import annotations
-
 from simulated.shards.deployment import Deployment
 
 #: Seconds after the end of the last fault by which every item must have an owner.

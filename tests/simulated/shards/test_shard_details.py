@@ -1,7 +1,5 @@
 """Details of shards in virtual time: arguments, retries, limits, closing, forked workers and stale plans."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from itertools import pairwise
 from typing import Any

@@ -1,7 +1,5 @@
 """A wrong plan causes no overlap, and the simulation detects the defects that do."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

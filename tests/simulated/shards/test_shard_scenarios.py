@@ -1,7 +1,5 @@
 """Shards with clients as workers, in virtual time. `pytest -s` prints the measured times."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

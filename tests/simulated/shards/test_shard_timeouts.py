@@ -1,7 +1,5 @@
 """The timeouts of `owners` and `close` cover all items together."""
 
-from __future__ import annotations
-
 import pytest
 
 import coord

@@ -4,8 +4,6 @@
 random seed, which it prints.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import sys

@@ -3,8 +3,6 @@
 A case converts to and from a command line, so that a failure can be replayed and shrunk.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 This is swarm testing: injecting every fault at once would hide bugs that need one fault in an otherwise healthy group.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, fields
 from typing import Any
 

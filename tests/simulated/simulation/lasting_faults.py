@@ -1,7 +1,5 @@
 """Checks the problems that members report against the truth, during lasting faults and afterwards."""
 
-from __future__ import annotations
-
 from coord._reporting.facts import Facts
 from coord._reporting.problem_kinds import CRITICAL
 from coord._reporting.problems import find_problems

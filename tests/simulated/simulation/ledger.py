@@ -1,7 +1,5 @@
 """The ledger: the totals of the long runs that passed."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -8,8 +8,6 @@ log segment has its own seed), a second vote for the same candidate, a late read
 frames for a member that has lost its disk.
 """
 
-from __future__ import annotations
-
 from simulated.simulation.mutants_consensus import CONSENSUS
 from simulated.simulation.mutants_follower_commit import FOLLOWER_COMMIT
 from simulated.simulation.mutants_follower_reads import FOLLOWER_READS

@@ -1,7 +1,5 @@
 """Mutants of Raft: terms, votes, the log, commits, reads, leases and leadership transfer."""
 
-from __future__ import annotations
-
 from coord._consensus.raft import election, follower, leader, leadership_transfer, quorum, snapshot_transfer
 from coord._consensus.raft.core import Core
 from coord._consensus.raft.progress import Progress

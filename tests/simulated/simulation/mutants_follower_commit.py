@@ -1,7 +1,5 @@
 """Mutants of follower commit: one for each of its conditions, and for each user of `State.commit_bound`."""
 
-from __future__ import annotations
-
 from coord._consensus.raft import follower_commit, leader
 from coord._consensus.raft.core import Core
 from coord._member.freshness import Freshness

@@ -1,7 +1,5 @@
 """Mutants of reads that a follower's request confirms: at least one for each rule in `docs/internals/design.md`."""
 
-from __future__ import annotations
-
 from coord._consensus.raft import follower, leader
 from coord._consensus.raft.core import Core
 from coord._consensus.raft.read_index import ForwardedReads

@@ -3,8 +3,6 @@
 The origin names a system that has or had the bug. It is "rule" if no such system is known.
 """
 
-from __future__ import annotations
-
 from coord._client.lease import Lease
 from coord._client.lock_cache import LockCache
 from coord._client.lock_requests import LockRequests

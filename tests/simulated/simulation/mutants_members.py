@@ -1,7 +1,5 @@
 """Mutants of membership: joint consensus, new voters, lost disks, sender checks and bootstrap."""
 
-from __future__ import annotations
-
 from coord._consensus.raft import election, follower, leader, membership_changes, quorum, sender_check, state
 from coord._consensus.raft.core import Core
 from coord._consensus.raft.membership import Membership

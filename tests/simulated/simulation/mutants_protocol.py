@@ -1,7 +1,5 @@
 """Mutants of the entry with which a new leader raises an older stored protocol version."""
 
-from __future__ import annotations
-
 from coord._consensus.raft import leader
 from coord._member.applier import Applier
 from simulated.simulation.knobs import Knobs

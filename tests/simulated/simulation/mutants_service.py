@@ -1,7 +1,5 @@
 """Mutants of the state machine, sessions, deduplication, replies, watches, frames and identities."""
 
-from __future__ import annotations
-
 from coord._client.proposals import Numbering, Outbox, Proposal
 from coord._client.reads import Reads
 from coord._client.session import OwnSession

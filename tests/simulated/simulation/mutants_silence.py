@@ -1,7 +1,5 @@
 """Mutants of failure detection: when a silent leader is probed, and how the result is used."""
 
-from __future__ import annotations
-
 from coord._member.peer_monitor import PeerMonitor
 from simulated.simulation.mutation import mutant
 from simulated.simulation.scenarios_silence import (

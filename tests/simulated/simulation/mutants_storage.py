@@ -1,7 +1,5 @@
 """Mutants of storage: syncs, file names, checksums, torn tails, segments, snapshots and identities."""
 
-from __future__ import annotations
-
 from coord._consensus.machine import state_snapshot as machine_snapshot
 from coord._consensus.raft import initial_state
 from coord._consensus.storage import directory, records, recovery

@@ -1,7 +1,5 @@
 """The `Mutant` class, and profiles: knob settings under which the simulation catches a mutant sooner."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress

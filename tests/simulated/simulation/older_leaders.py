@@ -4,8 +4,6 @@ The group then starts at an old version, and a leader of this release raises tha
 faults and the membership changes. An older leader that follows may truncate the raise.
 """
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """A requested membership change and its outcome."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from coord._consensus.raft.membership import MemberChange

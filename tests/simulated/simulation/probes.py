@@ -4,8 +4,6 @@ Each probe is inserted before a statement of coord at run time (see `rewrite`). 
 longer exists.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """Simulated register clients on every member, and the linearizability check of their results."""
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import count
 

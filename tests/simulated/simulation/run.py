@@ -1,7 +1,5 @@
 """Runs many seeds, in one or more processes, and sums up their statistics."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Iterable, Iterator

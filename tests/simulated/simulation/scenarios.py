@@ -4,8 +4,6 @@ Unlike a seed, a scenario keeps its meaning when the code changes. No other faul
 checker fails or the group does not recover.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any

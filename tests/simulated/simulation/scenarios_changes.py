@@ -1,7 +1,5 @@
 """Scenarios in which members are added, removed or replaced. See `scenarios`."""
 
-from __future__ import annotations
-
 import math
 import random
 from typing import Any

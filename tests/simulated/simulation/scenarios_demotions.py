@@ -1,7 +1,5 @@
 """Scenarios in which voters become learners. See `scenarios`."""
 
-from __future__ import annotations
-
 from coord._consensus.raft.membership import DEMOTE, PROMOTE
 from coord.testing.network import between
 from simulated.simulation.scenarios import leader_of, let_pass, quiet, until

@@ -1,7 +1,5 @@
 """Scenarios with power loss, bit rot, disk failures and late snapshots. See `scenarios`."""
 
-from __future__ import annotations
-
 import errno
 from functools import partial
 

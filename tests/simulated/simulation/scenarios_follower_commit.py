@@ -1,7 +1,5 @@
 """Scenarios in which a follower could commit before its leader. As in `scenarios`, the checkers check every step."""
 
-from __future__ import annotations
-
 from coord._consensus.raft.batch import encode_entry
 from coord._consensus.raft.membership import ADD
 from coord._consensus.raft.messages import Append, AppendResponse, LeaderPersisted, Propose

@@ -1,7 +1,5 @@
 """Scenarios in which a follower's request could confirm its own read. See `scenarios`."""
 
-from __future__ import annotations
-
 from coord._consensus.raft.membership import ADD, REMOVE, MemberChange
 from coord._consensus.raft.messages import Append, Heartbeat, ReadRequest, ReadResponse
 from coord.testing.network import between

@@ -1,7 +1,5 @@
 """Scenarios with locks and their sessions. See `scenarios`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from coord._client.lease import LAPSED, SUSPENDED, VALID

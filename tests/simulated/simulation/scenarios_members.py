@@ -1,7 +1,5 @@
 """Scenarios with sessions, config keys, leadership transfer and unknown peers. See `scenarios`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from coord._consensus.machine import commands

@@ -1,7 +1,5 @@
 """Scenarios in which a new leader raises the protocol version that its log has stored."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from unittest.mock import patch

@@ -1,7 +1,5 @@
 """Scenarios with a silent leader: stopped, busy, partitioned, or paused with its followers. See `scenarios`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any

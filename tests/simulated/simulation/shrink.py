@@ -3,8 +3,6 @@
 Each component has its own random stream, so removing one does not affect the others.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from simulated.simulation.case import Case, kind_of

@@ -3,8 +3,6 @@
 A run depends only on its seed, so a failure can be replayed and traced.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from typing import Any

@@ -8,8 +8,6 @@ The seeds are in `CAUGHT.txt`. The search fails after `mutant_search.BUDGET` see
 same way, each with its own limit.
 """
 
-from __future__ import annotations
-
 import faulthandler
 import math
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Runs the scripted scenarios, with ``COORD_STORIES`` seeds each and with every seed that catches a mutant."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 

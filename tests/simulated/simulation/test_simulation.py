@@ -3,8 +3,6 @@
 ``python tests simulation --count 1000`` runs new seeds. Turn any failure that it finds into a scenario.
 """
 
-from __future__ import annotations
-
 import faulthandler
 
 import pytest

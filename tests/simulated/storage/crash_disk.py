@@ -4,8 +4,6 @@ Crash states mostly differ in temporary files, which recovery deletes unread. Re
 run again on a disk with the same file names and the same bytes in every file that it read.
 """
 
-from __future__ import annotations
-
 import hashlib
 
 from coord.testing.memory_disk import MemoryDisk

@@ -1,7 +1,5 @@
 """A model of the data that storage has acknowledged, and the check of a recovery's result against that model."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 

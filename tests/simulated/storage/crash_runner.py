@@ -6,8 +6,6 @@ writes, and survive a second crash. Equivalent disks (see `crash_disk`) are reco
 every crash point.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace

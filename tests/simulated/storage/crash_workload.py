@@ -3,8 +3,6 @@
 Each step updates `Promises`, the model of acknowledged data.
 """
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 import random

@@ -1,7 +1,5 @@
 """Builds a small data directory with every kind of file, for tests that corrupt it and check recovery."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from coord._consensus.raft.messages import HardState, Persist

@@ -4,8 +4,6 @@ Each is a bug that coord or another system once had. A mutant replaces some sour
 fails if that text no longer exists.
 """
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Any

@@ -4,8 +4,6 @@
 recovery.
 """
 
-from __future__ import annotations
-
 import os
 from itertools import count
 from pathlib import Path

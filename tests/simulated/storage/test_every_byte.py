@@ -7,8 +7,6 @@ snapshots. These tests cover other bits, whole bytes, every length, and director
 Each byte is changed with one of several masks, or with all of them if `COORD_CRASH_POINTS=all`.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 

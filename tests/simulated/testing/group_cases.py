@@ -1,7 +1,5 @@
 """The tests of `coord.testing.Group` that run both in virtual time and with threads."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """`coord.testing.Group`: fault injection in virtual time, and the errors for misuse."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

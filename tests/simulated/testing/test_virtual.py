@@ -1,7 +1,5 @@
 """A group in virtual time: waits take no real time, runs are deterministic, and no call blocks forever."""
 
-from __future__ import annotations
-
 import concurrent.futures
 import threading
 from collections.abc import Callable, Iterator

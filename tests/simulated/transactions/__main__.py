@@ -1,7 +1,5 @@
 """Simulate two-phase commits in virtual time for many seeds, or find a seed that catches each mutant."""
 
-from __future__ import annotations
-
 import argparse
 import gc
 import logging

@@ -3,8 +3,6 @@
 With odd seeds the group evicts commits after a second, so that some branches reappear too late and must be reported.
 """
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from functools import partial
 from unittest.mock import patch

@@ -1,7 +1,5 @@
 """Mutants of two-phase commit, and the seeds that catch them."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 Some databases are shared by all hosts. Each host also has its own database, which has the same name on every host.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from collections import Counter

@@ -1,7 +1,5 @@
 """Recovery of branches that a database failover makes prepared again, and of one database with two names."""
 
-from __future__ import annotations
-
 import pytest
 
 import coord

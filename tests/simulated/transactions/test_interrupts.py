@@ -1,7 +1,5 @@
 """An interrupted commit finishes its branches according to the group's decision, without the help of recovery."""
 
-from __future__ import annotations
-
 import sys
 from unittest.mock import Mock
 

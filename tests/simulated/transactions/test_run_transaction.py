@@ -1,7 +1,5 @@
 """The retry rule of `run_transaction`, in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import sqlite3

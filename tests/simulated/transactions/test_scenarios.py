@@ -1,7 +1,5 @@
 """The guarantees of transactions, with one scenario for each."""
 
-from __future__ import annotations
-
 import gc
 import pickle
 from contextlib import suppress

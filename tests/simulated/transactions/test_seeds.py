@@ -1,7 +1,5 @@
 """Fixed seeds of the simulation of two-phase commit, and the recorded seed of each mutant."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

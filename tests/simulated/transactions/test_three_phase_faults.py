@@ -1,7 +1,5 @@
 """Three-phase commits on members that are killed and partitioned at random moments."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Defines the names of history anomalies, and the report that a checker returns."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 

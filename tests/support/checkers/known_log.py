@@ -6,8 +6,6 @@ once. Contradictions found along the way are reported, such as a revision used t
 value from a failed write.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterator

@@ -8,8 +8,6 @@ An operation that returned no revision (a delete through the public API) has an 
 tolerate its effects without verifying them. To verify it, pass `changes` or use `coord.testing.linearizability`.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 

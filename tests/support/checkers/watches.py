@@ -3,8 +3,6 @@
 The check compares the watch with the log, which must be complete up to the watch's last event.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 

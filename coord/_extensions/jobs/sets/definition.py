@@ -1,7 +1,5 @@
 """The settings of a set, and the schedule that the timer gets for one of its items."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from datetime import datetime, timedelta, tzinfo

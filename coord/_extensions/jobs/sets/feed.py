@@ -3,8 +3,6 @@
 The timer gets an item only when it is due or triggered, so an idle item costs little more than the copy of its key.
 """
 
-from __future__ import annotations
-
 import math
 from collections import OrderedDict
 from collections.abc import Callable, Collection

@@ -1,7 +1,5 @@
 """`coordinator.schedule_set(...)`, and the handle through which any process changes the items."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta, tzinfo

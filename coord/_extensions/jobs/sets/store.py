@@ -1,7 +1,5 @@
 """The keys of an item. Every write of a run requires the timetable's key, so nothing outlives a removal."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from coord._consensus.names import item_of, set_of

@@ -1,7 +1,5 @@
 """Computes which worker should own each item. The computation is pure and deterministic."""
 
-from __future__ import annotations
-
 import hashlib
 import heapq
 from collections.abc import Iterable, Mapping, Sequence

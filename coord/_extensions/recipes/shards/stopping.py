@@ -1,7 +1,5 @@
 """The shard sets' part of a stop."""
 
-from __future__ import annotations
-
 from coord._client.stop_state import StopPhase
 from coord._extensions.recipes.shards.worker import WORKERS
 from coord._features.calls.caller import Caller

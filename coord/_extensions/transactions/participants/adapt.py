@@ -1,7 +1,5 @@
 """Finds the participant for a resource that the application enlists."""
 
-from __future__ import annotations
-
 import inspect
 import sys
 from functools import partial

@@ -1,7 +1,5 @@
 """SQLAlchemy's AsyncSession as a participant."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

@@ -4,8 +4,6 @@ It creates no named prepared statement, whatever the connection's `statement_cac
 statement would stay in a server session that the connection may never reach again.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress

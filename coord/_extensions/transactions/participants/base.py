@@ -1,7 +1,5 @@
 """The interface that a resource implements to take part in a transaction."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NamedTuple, Protocol
 

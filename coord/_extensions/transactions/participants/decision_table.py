@@ -4,8 +4,6 @@ transactions.
 "abort" rows are never deleted, because the process that such a row fences off may only be paused.
 """
 
-from __future__ import annotations
-
 import secrets
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Sequence

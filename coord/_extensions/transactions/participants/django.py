@@ -3,8 +3,6 @@
 To Django, the transaction is an `atomic()` block: nested blocks are savepoints, and `on_commit` waits for its end.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """The interface that the PostgreSQL participants need from a client library. The SQL is in the `postgresql` modules."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from contextlib import AbstractContextManager

@@ -1,7 +1,5 @@
 """Classifies the errors of database drivers and ORMs. Classes are matched by name, so no driver is imported."""
 
-from __future__ import annotations
-
 from traceback import walk_tb
 
 #: SQLSTATEs, or their classes, after which the same transaction may succeed.

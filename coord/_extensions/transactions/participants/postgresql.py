@@ -4,8 +4,6 @@ Behind a pooler, each transaction of a connection may reach another session, or 
 a transaction, and each transaction checks that it runs in the database that `identity` found.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager

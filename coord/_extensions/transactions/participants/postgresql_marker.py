@@ -1,8 +1,6 @@
 """The participant for a PostgreSQL connection in marker mode, in which a row in a decision table decides the
 outcome."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 from weakref import WeakKeyDictionary

@@ -1,7 +1,5 @@
 """A PostgreSQL connection as a recoverable participant."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 from weakref import WeakKeyDictionary

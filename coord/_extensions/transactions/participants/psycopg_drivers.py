@@ -5,8 +5,6 @@ not used: it reports a prepare that the server turned into a rollback, and leave
 failed or that another connection will finish.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from abc import abstractmethod

@@ -3,8 +3,6 @@
 SQLAlchemy's own two-phase commit is not used, because it rolls a prepared transaction back when the Session closes.
 """
 
-from __future__ import annotations
-
 import sys
 from functools import cache
 from typing import Any, cast

@@ -7,8 +7,6 @@ If the savepoint is gone, the block has committed, or the transaction was rolled
 some errors. A row in a temporary table, written within the transaction, distinguishes the two: only a commit keeps it.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The base class of the ORM participants. Each of them delegates to an inner participant for the database driver."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Lists the leaders and candidates of the application's elections."""
 
-from __future__ import annotations
-
 import re
 from typing import TypedDict
 

@@ -1,7 +1,5 @@
 """Requests a transfer and waits for its result, for `coord election transfer` and the dashboard."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from contextlib import suppress

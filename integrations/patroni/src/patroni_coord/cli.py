@@ -1,7 +1,5 @@
 """The `patroni-coord` command."""
 
-from __future__ import annotations
-
 import argparse
 import logging
 import os

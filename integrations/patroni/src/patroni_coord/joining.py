@@ -1,7 +1,5 @@
 """Connects a starting Patroni to the group, either as a member or as a client."""
 
-from __future__ import annotations
-
 import errno
 import logging
 import secrets

@@ -1,7 +1,5 @@
 """Converts the keys of one PostgreSQL cluster to Patroni's objects. Key names and values are the same as in etcd."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import Any

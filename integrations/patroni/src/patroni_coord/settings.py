@@ -1,7 +1,5 @@
 """The `coord` section of Patroni's configuration, and the PATRONI_COORD_* environment variables."""
 
-from __future__ import annotations
-
 import difflib
 import math
 import os

@@ -6,8 +6,6 @@ order here: the group needs all initial members, so all Patronis reach it at the
 reports what its data directory holds, and waits for the nodes with better data.
 """
 
-from __future__ import annotations
-
 import inspect
 import logging
 import time

@@ -3,8 +3,6 @@
 With the setting `voters`, coord manages the members, and only the second task is left.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import time

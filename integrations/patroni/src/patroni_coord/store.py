@@ -4,8 +4,6 @@ The leader key has a ttl, and belongs to no session: a session ends with its pro
 that is killed or restarted.
 """
 
-from __future__ import annotations
-
 import atexit
 import json
 import logging

@@ -5,8 +5,6 @@ iproute2 and `CONFIG_INET_DIAG_DESTROY`. The seed fixes the random choices, but 
 its logs and histories.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import sys

@@ -1,7 +1,5 @@
 """One run: start the deployment, inject one fault after the other under load, and check what the workers recorded."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence

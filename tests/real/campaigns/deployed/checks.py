@@ -1,7 +1,5 @@
 """The safety checks of a recorded run. Each raises AssertionError at a violation and returns how much it checked."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

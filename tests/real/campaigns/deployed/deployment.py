@@ -4,8 +4,6 @@ The hosts run their member in the three ways that `coord.open` offers. They shar
 their histories comparable, and its process ids.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -4,8 +4,6 @@ Each function injects one fault, heals it, and returns evidence that the fault h
 packets, lost bytes, or processes that were killed or stopped. A fault that returns 0 does not count.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import signal

@@ -1,7 +1,5 @@
 """The liveness checks: what the workers' status files must show after a fault has healed, while the load continues."""
 
-from __future__ import annotations
-
 from statistics import median
 from typing import Any
 

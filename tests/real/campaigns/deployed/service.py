@@ -4,8 +4,6 @@ Each worker runs the workload and keeps a status file up to date. The campaign e
 files: after `REST` the workers stop writing, and after `FINAL` they report the contents of the config map.
 """
 
-from __future__ import annotations
-
 import ctypes
 import json
 import logging

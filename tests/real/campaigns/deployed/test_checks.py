@@ -1,7 +1,5 @@
 """The campaign's checks reject doctored histories and statuses, and a run that covered too little is not clean."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from typing import Any

@@ -1,7 +1,5 @@
 """Short runs of the campaign. `python tests deployed` runs it for longer."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -3,8 +3,6 @@
 Calls on the config map are recorded in a `.history` file, and calls on locks in a `.locks` file.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import random

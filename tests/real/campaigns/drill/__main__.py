@@ -7,8 +7,6 @@ Rounds can run side by side. Each has its own network, mount and PID namespaces,
 read-only, and removes itself after 25 minutes. The drill needs root on Linux, and an installed coord.
 """
 
-from __future__ import annotations
-
 import argparse
 import compileall
 import shlex

@@ -4,8 +4,6 @@ On each host, /srv contains the application (app.py), its environment file (orde
 A service that exits is not restarted automatically.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -1,7 +1,5 @@
 """The drill's hosts, and a check of their service that does not use coord's health report."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """The drill's faults. Operators must not read this file or the test, which contains the repairs."""
 
-from __future__ import annotations
-
 import random
 import re
 from collections.abc import Callable

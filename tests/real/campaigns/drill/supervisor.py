@@ -1,7 +1,5 @@
 """The first process in a round's namespaces. When it exits, the kernel removes the hosts and their processes."""
 
-from __future__ import annotations
-
 import json
 import signal
 import sys

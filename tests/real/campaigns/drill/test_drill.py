@@ -1,7 +1,5 @@
 """Each fault of the drill fails the check, and can be repaired with the operator's command alone."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

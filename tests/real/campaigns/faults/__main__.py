@@ -1,7 +1,5 @@
 """Run all faults, or those named, and print the table: ``python tests faults [--quick] [WORD ...]``."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from functools import partial

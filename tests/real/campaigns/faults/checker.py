@@ -5,8 +5,6 @@ from watch events and write results, and then compares every call with that log.
 AssertionError at a violation, and returns the number of items that it checked.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Iterable

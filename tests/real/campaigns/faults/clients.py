@@ -4,8 +4,6 @@ Every value is written once. All processes share a clock and switch to new keys 
 history is short enough to search.
 """
 
-from __future__ import annotations
-
 import math
 import random
 import re

@@ -4,8 +4,6 @@
 process was killed, `cut_power` discards unsynced data, which the page cache would otherwise preserve.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import json

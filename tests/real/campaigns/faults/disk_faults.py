@@ -1,7 +1,5 @@
 """Scenarios with full, failing, slow and hanging disks, and with corrupt files."""
 
-from __future__ import annotations
-
 import shutil
 from typing import Any
 

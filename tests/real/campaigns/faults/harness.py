@@ -1,7 +1,5 @@
 """The harness of a fault run: the members with their network, disks and clients, and the measurements."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Scenarios with a member that was wiped, belongs to another group, or runs twice."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

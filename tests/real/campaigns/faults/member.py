@@ -1,7 +1,5 @@
 """A member process like `support.member_program`, with its own clients and a disk that fails on demand."""
 
-from __future__ import annotations
-
 import logging
 import math
 import threading

@@ -1,7 +1,5 @@
 """Scenarios with partitions of every shape, and with slow or lossy networks."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

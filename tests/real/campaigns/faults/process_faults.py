@@ -1,7 +1,5 @@
 """Scenarios with killed and paused processes."""
 
-from __future__ import annotations
-
 import itertools
 import random
 

@@ -5,8 +5,6 @@ loses nor duplicates bytes, so a partitioned link buffers them until it is heale
 connection and a silent peer.
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 import select

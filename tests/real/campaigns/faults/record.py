@@ -4,8 +4,6 @@ Each call has one line from before it starts and one from after it returns, so t
 calls were in flight. Times come from `coord._platform.clock`, which all processes of a machine share.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

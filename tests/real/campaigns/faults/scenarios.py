@@ -4,8 +4,6 @@ A scenario is a function that injects a fault into a group under load, and asser
 the network is healed, every eligible member must serve again, and the whole history is checked.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field

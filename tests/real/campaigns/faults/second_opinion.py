@@ -1,7 +1,5 @@
 """Runs the same history through the checkers of `coord.testing`, which share no code with `checker`."""
 
-from __future__ import annotations
-
 from coord.testing import history
 from coord.testing.linearizability import UNDECIDED, check_config
 from real.campaigns.faults.checker import Log, build_log

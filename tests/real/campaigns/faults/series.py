@@ -1,7 +1,5 @@
 """Scenarios that inject several faults in sequence into one group, which is cheaper than a group per fault."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from real.campaigns.faults.disk_faults import UNCUT, leader_eio, rot, slow_leader

@@ -4,8 +4,6 @@
 even where they are permitted.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The fault injection tools: the faulty disk, the proxy, the partitions and the recorder."""
 
-from __future__ import annotations
-
 import errno
 import random
 import socket

@@ -3,8 +3,6 @@
 ``python tests hostile [--seconds N] [WORD ...]``
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

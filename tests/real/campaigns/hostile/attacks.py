@@ -3,8 +3,6 @@
 ``python attacks.py JSON`` runs one attack until its input ends or its time is up, and prints what it sent.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

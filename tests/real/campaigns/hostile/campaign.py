@@ -1,7 +1,5 @@
 """Attacks a group of three while legitimate clients write, and measures the effect."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import math

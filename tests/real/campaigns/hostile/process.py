@@ -1,7 +1,5 @@
 """A member or a legitimate client with keys, in its own process. It is controlled like `support.member_program`."""
 
-from __future__ import annotations
-
 import os
 import resource
 import threading

@@ -3,8 +3,6 @@
 ``python tests hostile`` measures the effect on latency.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -3,8 +3,6 @@
 ``python tests locks [--quick] [WORD ...]``
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 from functools import partial

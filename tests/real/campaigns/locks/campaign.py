@@ -3,8 +3,6 @@
 The seed fixes the sequence of faults, but not their timing.
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 import time

@@ -5,8 +5,6 @@ it. Each `check_*` function raises AssertionError at a violation, and returns th
 are compared only where their order is causal. Durations are returned for the caller to assess.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterable
 from contextlib import closing

@@ -5,8 +5,6 @@ check the fencing token in the same transaction. A contender writes even if it h
 reject the write.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import random

@@ -1,7 +1,5 @@
 """A group of member processes that contend for one lock, with the operations that faults need."""
 
-from __future__ import annotations
-
 import sqlite3
 from dataclasses import dataclass, field
 from pathlib import Path

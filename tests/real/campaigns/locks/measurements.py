@@ -3,8 +3,6 @@
 Counts are asserted here. Durations are returned for the caller to assess.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """A member process like `support.member_program`, whose threads contend for a lock or run a measurement."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import time

@@ -3,8 +3,6 @@
 Times come from `coord._platform.clock`, which all processes of a machine share.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 `python tests locks` runs them all and checks the exact time bounds. These tests add a margin for a busy machine.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

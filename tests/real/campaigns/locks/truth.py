@@ -1,7 +1,5 @@
 """Replays the group's log to obtain the authoritative order of a lock's grants and releases."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 

@@ -3,8 +3,6 @@
 ``python tests membership [--quick] [--times N] [WORD ...]``
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 from functools import partial

@@ -1,7 +1,5 @@
 """Runs and checks a membership campaign, and formats its result as a table row."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Callable

@@ -4,8 +4,6 @@
 returns the number of items that it checked.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any

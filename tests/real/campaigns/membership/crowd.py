@@ -1,7 +1,5 @@
 """Hundreds of clients of one group, each with a session, a lock and a watch, while leaders are killed."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """A group with changing membership, and processes with many clients. Each action is recorded with its time."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 A call therefore fails only if the group stops serving. Any exception is recorded with its message, next to the history.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A member process like `real.campaigns.faults.member`, which can also change the membership and report its costs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any

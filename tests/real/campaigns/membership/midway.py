@@ -1,7 +1,5 @@
 """Faults during a membership change: a killed leader, a paused or slow joiner, and a removed member that is down."""
 
-from __future__ import annotations
-
 import random
 from functools import partial
 from typing import Any

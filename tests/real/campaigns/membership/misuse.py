@@ -3,8 +3,6 @@
 Each case must raise a specific error that names the remedy, and the group must keep serving.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 import shutil

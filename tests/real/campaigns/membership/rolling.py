@@ -1,7 +1,5 @@
 """Replaces every member of a group under load, one at a time."""
 
-from __future__ import annotations
-
 import contextlib
 
 import coord

@@ -1,7 +1,5 @@
 """Availability checks: which calls failed and why, the longest gap between writes, and lost sessions or locks."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass

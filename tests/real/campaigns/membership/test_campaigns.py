@@ -3,8 +3,6 @@
 `python tests membership` runs them all and prints the tables.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

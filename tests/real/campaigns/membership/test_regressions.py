@@ -1,7 +1,5 @@
 """Minimal regression tests for bugs that the membership campaigns found."""
 
-from __future__ import annotations
-
 import tempfile
 import threading
 

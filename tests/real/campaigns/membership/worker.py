@@ -1,7 +1,5 @@
 """A process with many clients, each with its own session. It takes commands like a member process."""
 
-from __future__ import annotations
-
 import os
 import resource
 import threading

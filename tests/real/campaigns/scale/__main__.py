@@ -3,8 +3,6 @@
 ``python tests scale [--small] [--keys N] [WORD ...]`` takes about five minutes with the default of a million keys.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 from functools import partial

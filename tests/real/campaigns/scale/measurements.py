@@ -3,8 +3,6 @@
 Each measurement asserts that states are equal, and that a snapshot was taken or transferred. Times are only returned.
 """
 
-from __future__ import annotations
-
 import gc
 import time
 from collections.abc import Callable, Mapping

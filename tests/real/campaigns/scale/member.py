@@ -1,7 +1,5 @@
 """A member process that times each iteration of its loop. It is controlled like `support.member_program`."""
 
-from __future__ import annotations
-
 import gc
 import threading
 import time

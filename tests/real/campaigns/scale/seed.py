@@ -3,8 +3,6 @@
 Writing through the storage layer takes seconds. Writing a million keys through a group would take minutes.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import asdict, replace

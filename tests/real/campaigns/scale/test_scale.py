@@ -1,7 +1,5 @@
 """Runs each measurement of `python tests scale` at a small size, and resumes an interrupted snapshot transfer."""
 
-from __future__ import annotations
-
 import time
 from contextlib import ExitStack
 from pathlib import Path

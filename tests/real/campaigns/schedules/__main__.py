@@ -4,8 +4,6 @@ The group uses keys and default options. A scenario fails if runs overlap, a due
 graceful restart cuts off a run, or a due time is missed outside a fault. The delay is the time from due to start.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import os

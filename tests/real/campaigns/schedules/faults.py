@@ -1,7 +1,5 @@
 """Faults of the worker that usually runs a schedule. Each function returns once the schedule has recovered."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

@@ -1,7 +1,5 @@
 """Checks the journal of a schedule's workers against the faults that the driver has recorded in it."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """The checkers of the schedule campaign detect each kind of violation, and exempt only the worker that had a fault."""
 
-from __future__ import annotations
-
 import pytest
 
 from real.campaigns.schedules.journal import check, missed

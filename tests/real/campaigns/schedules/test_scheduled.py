@@ -1,7 +1,5 @@
 """Short forms of `python tests scheduled`. A busy machine may miss due times, so only the long form counts them."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

@@ -3,8 +3,6 @@
 A gap is the time from the return of an item's function, or from the kill of its process, to the next call.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import signal

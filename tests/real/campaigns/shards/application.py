@@ -3,8 +3,6 @@
 It never calls `stop()`: its processes end through the interpreter's normal exit.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Hosts on loopback addresses, with keys, whose forked workers call `coord.open` and share items. Linux only."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

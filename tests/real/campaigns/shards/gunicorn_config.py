@@ -1,7 +1,5 @@
 """gunicorn's configuration. The master loads it before the application, with and without `--preload`."""
 
-from __future__ import annotations
-
 import importlib
 import json
 import os

@@ -3,8 +3,6 @@
 All processes run on one machine, so their times are comparable.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """A master process that forks workers. Like gunicorn, it adds one at SIGTTIN. Unlike gunicorn, it replaces none."""
 
-from __future__ import annotations
-
 import os
 import signal
 

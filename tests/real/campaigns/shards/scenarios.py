@@ -3,8 +3,6 @@
 Times are measured and never asserted. All scenarios except `start` continue with a running fleet.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import statistics

@@ -1,7 +1,5 @@
 """The checkers of the shard scenarios detect each kind of violation."""
 
-from __future__ import annotations
-
 import pytest
 
 from real.campaigns.shards.journal import Run, check, gaps

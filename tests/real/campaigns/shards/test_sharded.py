@@ -1,7 +1,5 @@
 """Short forms of the acceptance scenarios of shards. `python tests sharded` runs the full sizes."""
 
-from __future__ import annotations
-
 import signal
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """Three member processes. The leader's application alternates between CPU-bound and idle phases."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import dataclass
 from pathlib import Path

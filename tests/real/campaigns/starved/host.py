@@ -1,7 +1,5 @@
 """A member process whose application holds the GIL on demand. It takes commands as JSON lines."""
 
-from __future__ import annotations
-
 import ctypes
 import threading
 

@@ -1,7 +1,5 @@
 """Three workers with yielding functions, and the faults that end their terms."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import signal

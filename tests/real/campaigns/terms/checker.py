@@ -3,8 +3,6 @@
 A worker records `[STEP, work, term]` and `[CLEANED_UP, work, term]`. The campaign records `[event, pid]`.
 """
 
-from __future__ import annotations
-
 import itertools
 from dataclasses import dataclass, field
 

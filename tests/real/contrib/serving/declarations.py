@@ -1,7 +1,5 @@
 """Declares background work, in this process or in a script."""
 
-from __future__ import annotations
-
 from support.server import run
 
 

@@ -1,7 +1,5 @@
 """Starts a real server with the test application, and observes its workers."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """The ASGI middleware with unusual applications and with test clients. test_start_and_stop.py uses real servers."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 

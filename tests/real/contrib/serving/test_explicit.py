@@ -1,7 +1,5 @@
 """A `from_env` handle runs background work only after an explicit start. Work that no process serves is reported."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Hooks, decorators and watches never skip work silently: they run it, or report why they cannot."""
 
-from __future__ import annotations
-
 import asyncio
 import warnings
 

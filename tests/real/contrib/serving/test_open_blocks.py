@@ -3,8 +3,6 @@
 The applications run no job, because a stop that waits for a job would also protect the function.
 """
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 
 import pytest

@@ -1,7 +1,5 @@
 """When the WSGI, ASGI, Flask and Celery plugins start and stop work. test_servers.py uses production servers."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

@@ -1,7 +1,5 @@
 """Background work still runs if coord misidentifies its server, or cannot inspect it. Test runs start no real work."""
 
-from __future__ import annotations
-
 import os
 import sys
 from contextlib import ExitStack

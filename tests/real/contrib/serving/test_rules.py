@@ -1,7 +1,5 @@
 """`serve=` and COORD_SERVE, the reports about work that no process serves, and how a process finishes its work."""
 
-from __future__ import annotations
-
 import sys
 import time
 from pathlib import Path

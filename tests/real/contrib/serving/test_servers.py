@@ -4,8 +4,6 @@ Each setup runs with two entry points, called rules here: `coord.open` with `sta
 framework's plugin.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

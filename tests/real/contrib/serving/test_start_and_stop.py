@@ -1,7 +1,5 @@
 """Under each server, the work starts after the application's startup and ends before its shutdown."""
 
-from __future__ import annotations
-
 import shlex
 import signal
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The ASGI middleware warns if a dropped generator keeps its lock, and is silent about other open blocks."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import inspect

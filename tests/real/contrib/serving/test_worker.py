@@ -3,8 +3,6 @@
 test_servers.py runs the command with every kind of work, and through manage.py.
 """
 
-from __future__ import annotations
-
 import signal
 from contextlib import contextmanager
 

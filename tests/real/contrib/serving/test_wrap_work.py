@@ -1,7 +1,5 @@
 """`wrap_work`, and the context in which background work runs and its failures are reported."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import queue

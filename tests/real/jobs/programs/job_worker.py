@@ -1,7 +1,5 @@
 """One of several workers that call the same job on a timer. The job must be completed once in each period."""
 
-from __future__ import annotations
-
 import sys
 import time
 

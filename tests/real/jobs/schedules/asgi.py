@@ -1,7 +1,5 @@
 """An ASGI application that declares a schedule at import, and starts its coordinator in the lifespan."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 

@@ -1,7 +1,5 @@
 """Starts workers that declare one schedule, and reads their journal. The benchmark and the campaign use it too."""
 
-from __future__ import annotations
-
 import fcntl
 import io
 import itertools

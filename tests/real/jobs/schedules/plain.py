@@ -1,7 +1,5 @@
 """A worker process without a web server."""
 
-from __future__ import annotations
-
 import signal
 
 import coord

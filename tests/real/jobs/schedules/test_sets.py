@@ -1,7 +1,5 @@
 """Schedule sets with `coord worker`, and after a kill, a restart or a restore."""
 
-from __future__ import annotations
-
 import signal
 from contextlib import ExitStack
 

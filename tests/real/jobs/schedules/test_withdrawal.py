@@ -1,7 +1,5 @@
 """Withdrawing a schedule deletes its timetable's key despite a concurrent write, unless a worker has redeclared it."""
 
-from __future__ import annotations
-
 import pytest
 
 import coord

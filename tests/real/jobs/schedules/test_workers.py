@@ -1,7 +1,5 @@
 """Schedules in real worker processes. `python -m benchmarks.schedules` runs the long forms and measures the times."""
 
-from __future__ import annotations
-
 import os
 import signal
 

@@ -1,7 +1,5 @@
 """Shared code of the worker programs: their settings, and the journal in which they record their runs."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import logging

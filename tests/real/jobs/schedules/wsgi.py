@@ -1,7 +1,5 @@
 """A WSGI application that declares a schedule at import. It gets no requests, so its workers never use `here`."""
 
-from __future__ import annotations
-
 import os
 from wsgiref.simple_server import demo_app as application  # noqa: F401
 

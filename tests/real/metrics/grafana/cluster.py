@@ -1,7 +1,5 @@
 """gunicorn on the three machines of docs/operations/fixed-machines.md, with access to each worker."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

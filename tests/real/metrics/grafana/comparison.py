@@ -1,7 +1,5 @@
 """Evaluates the dashboard's JSON as Grafana would, and compares each panel with the expected series."""
 
-from __future__ import annotations
-
 import json
 import re
 from dataclasses import dataclass

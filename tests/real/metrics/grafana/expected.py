@@ -4,8 +4,6 @@ Only coord can count its messages, syncs and loop iterations. For those panels t
 Prometheus's first and last sample, and the scenario sets a minimum.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from bisect import bisect_left

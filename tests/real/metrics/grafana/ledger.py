@@ -1,7 +1,5 @@
 """Records a test's operations as the metric values that they must produce."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 

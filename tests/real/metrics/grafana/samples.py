@@ -1,7 +1,5 @@
 """Checks on the samples that Prometheus has stored, without the dashboard's queries."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """The steps of the test. The machines do different amounts of work, so that a mix-up or a double count shows."""
 
-from __future__ import annotations
-
 import time
 
 import coord

@@ -3,8 +3,6 @@
 `pytest -m slow -s tests/real/metrics/grafana` prints the expected and the measured values of each panel.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from functools import partial

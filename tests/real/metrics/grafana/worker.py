@@ -3,8 +3,6 @@
 gunicorn gives a request to any worker, so each worker also takes commands on a Unix socket named after its process id.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import json

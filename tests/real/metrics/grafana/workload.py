@@ -3,8 +3,6 @@
 Counts are exact. A duration is a range, because the test knows only between which of its own steps an event happened.
 """
 
-from __future__ import annotations
-
 import itertools
 import time
 from collections import Counter

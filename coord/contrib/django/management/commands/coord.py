@@ -1,7 +1,5 @@
 """`manage.py coord ...`: the `coord` command, for the project's deployment."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

@@ -21,17 +21,9 @@ from coord._consensus.names import JOB, job_of_lock
 from coord._consensus.wire.owner_names import shown
 from coord._platform.gil import yield_gil
 from coord._platform.interrupts import call_locked
+from coord._records import job_state
 from coord._records.job_attempts import Attempt, attempts_in
 from coord._records.job_record import RUNNING
-from coord._records.job_state import (
-    JobHolder,
-    StoredRun,
-    holders_by_job,
-    job_state,
-    latest_run,
-    read_run,
-    recent_runs,
-)
 from coord._records.job_summary import INTERRUPTED, RECORDS, JobSummary, record_path
 from coord._records.key_failures import KeyResult, key_results, latest_results, with_key_counts
 from coord.errors import UnstorableValue
@@ -47,12 +39,12 @@ class _JobBlock:
 
     def __init__(self, keys: tuple[str, ...], rows: list[bytes | None]) -> None:
         self.keys, self.rows = keys, rows
-        by_name: dict[str, list[StoredRun]] = defaultdict(list)
+        by_name: dict[str, list[job_state.StoredRun]] = defaultdict(list)
         for run in filter(None, map(_decode, keys, rows, strict=True)):
             by_name[run.summary.name].append(run)
-        self.runs = {name: recent_runs(runs) for name, runs in by_name.items()}
+        self.runs = {name: job_state.recent_runs(runs) for name, runs in by_name.items()}
         #: Final for each job that has no records in other blocks.
-        self.latest = {name: latest_run(runs) for name, runs in self.runs.items()}
+        self.latest = {name: job_state.latest_run(runs) for name, runs in self.runs.items()}
         self.key_results = {name: results for name, runs in by_name.items() if (results := key_results(runs))}
 
 
@@ -67,11 +59,11 @@ class JobIndex:
         #: The steps that remain of the current scan, and the store's revision when the last complete scan started.
         self._scan: Iterator[int] = iter(())
         self._revision = 0
-        self._latest: list[StoredRun] = []
+        self._latest: list[job_state.StoredRun] = []
         #: The `latest_results` of each job whose keys are identifiers, as of the last complete scan.
         self.key_results: dict[str, list[KeyResult]] = {}
 
-    def latest_runs(self, *, complete: bool = False) -> list[StoredRun]:
+    def latest_runs(self, *, complete: bool = False) -> list[job_state.StoredRun]:
         """Advance the scan unless another thread is already doing so, then return the last complete scan's result.
 
         complete: block until the result is current. Never set this on the event loop.
@@ -137,12 +129,14 @@ def job_summaries(replica: JobMember, now: float, *, complete: bool = False) -> 
         job: JobSummary | None = run.summary
         if (holder := holders.pop(run.summary.name, None)) or run.summary.state == RUNNING:
             is_outdated = run.state(holder) == INTERRUPTED and _has_changed(run, replica.machine.store)
-            job = job if is_outdated else job_state(run.summary.name, run, holder, now)
+            job = job if is_outdated else job_state.job_state(run.summary.name, run, holder, now)
         if job is not None and run.has_identifier:
             results = replica.job_index.key_results.get(job.name, ())
             job = with_key_counts(job, results, partial(_is_interrupted, holder, replica.machine.store), now)
         jobs.append(job)
-    return list(filter(None, [*(job_state(name, None, holder, now) for name, holder in holders.items()), *jobs]))
+    return list(
+        filter(None, [*(job_state.job_state(name, None, holder, now) for name, holder in holders.items()), *jobs])
+    )
 
 
 def latest_attempts(store: ConfigStore, job: JobSummary) -> list[Attempt]:
@@ -158,9 +152,9 @@ def latest_attempts(store: ConfigStore, job: JobSummary) -> list[Attempt]:
     return attempts
 
 
-def job_holders(replica: JobMember) -> dict[str, JobHolder]:
+def job_holders(replica: JobMember) -> dict[str, job_state.JobHolder]:
     now = replica.group_time()
-    return holders_by_job(
+    return job_state.holders_by_job(
         (job_of_lock(lock.name), job_holder(hold, now))
         for lock in list(replica.machine.locks.records())
         if lock.name.startswith(JOB)
@@ -168,27 +162,27 @@ def job_holders(replica: JobMember) -> dict[str, JobHolder]:
     )
 
 
-def job_holder(hold: HoldRecord, now: int) -> JobHolder:
+def job_holder(hold: HoldRecord, now: int) -> job_state.JobHolder:
     """Describe a hold of a job's lock at the cluster time `now`."""
     held = max(0, now - hold.granted_at) / NANOSECONDS
-    return JobHolder(shown(hold.owner), hold.session, hold.token, held, hold.granted)
+    return job_state.JobHolder(shown(hold.owner), hold.session, hold.token, held, hold.granted)
 
 
-def _is_interrupted(holder: JobHolder | None, store: ConfigStore, run: StoredRun) -> bool:
+def _is_interrupted(holder: job_state.JobHolder | None, store: ConfigStore, run: job_state.StoredRun) -> bool:
     return run.state(holder) == INTERRUPTED and not _has_changed(run, store)
 
 
-def _has_changed(run: StoredRun, store: ConfigStore) -> bool:
+def _has_changed(run: job_state.StoredRun, store: ConfigStore) -> bool:
     current = store.get(record_path(run.summary.name, run.summary.key))
     return current is None or current.revision != run.revision
 
 
-def _decode(path: str, row: bytes | None) -> StoredRun | None:
+def _decode(path: str, row: bytes | None) -> job_state.StoredRun | None:
     if row is None:
         return None
     value, revision, created, version, *_ = unpack(row)
     try:
-        return read_run(path, decode_value(value), revision, created, version)
+        return job_state.read_run(path, decode_value(value), revision, created, version)
     except UnstorableValue:
         return None
 
@@ -206,15 +200,15 @@ def _keep_latest_results(blocks: Collection[_JobBlock]) -> dict[str, list[KeyRes
     return latest
 
 
-def _merge(blocks: Collection[_JobBlock]) -> list[StoredRun]:
-    latest: dict[str, StoredRun] = {}
+def _merge(blocks: Collection[_JobBlock]) -> list[job_state.StoredRun]:
+    latest: dict[str, job_state.StoredRun] = {}
     spread: set[str] = set()
     for block in blocks:
         spread.update(filter(latest.__contains__, block.latest))
         latest.update(block.latest)
-    parts: dict[str, list[StoredRun]] = defaultdict(list)
+    parts: dict[str, list[job_state.StoredRun]] = defaultdict(list)
     for block in blocks:
         for name in spread.intersection(block.runs):
             parts[name] += block.runs[name]
-    latest.update({name: latest_run(runs) for name, runs in parts.items()})
+    latest.update({name: job_state.latest_run(runs) for name, runs in parts.items()})
     return sorted(latest.values(), key=attrgetter("position"), reverse=True)

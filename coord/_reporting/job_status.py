@@ -6,20 +6,11 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from coord._consensus.wire.owner_names import shown
+from coord._records import schedule_summary, set_summary
 from coord._records.job_attempts import Attempt
 from coord._records.job_pause import Pause
 from coord._records.job_record import DONE, FAILED, RUNNING
 from coord._records.job_summary import INTERRUPTED, PAUSED, JobSummary, KeyCounts
-from coord._records.schedule_summary import (
-    ScheduleSummary,
-    StoredSchedule,
-    declared_in,
-    summarize_schedules,
-)
-from coord._records.set_summary import (
-    ItemSummary,
-    SetSummary,
-)
 from coord._records.timetable import SERVING, wait_limit
 from coord._text.strings import first_line
 
@@ -42,7 +33,7 @@ class JobStatus:
     #: "paused", "running", "failing", "overdue", "scheduled" or "idle": the first that applies.
     #: A set or an item can also be "waiting", and is failing or overdue even while it is running.
     state: str = "idle"
-    schedule: ScheduleSummary | None = None
+    schedule: schedule_summary.ScheduleSummary | None = None
     #: The result of `job_state`.
     summary: JobSummary | None = None
     #: The last pause, which may be over.
@@ -52,11 +43,11 @@ class JobStatus:
     #: The newest first.
     attempts: list[Attempt] = field(default_factory=list)
     #: Only for a schedule set. Its attempts are the latest ones of its items.
-    set: SetSummary | None = None
+    set: set_summary.SetSummary | None = None
     #: By job name: some of a set's failing and overdue items, followed by running ones, which may be the cause.
     items: dict[str, JobStatus] = field(default_factory=dict)
     #: Only for an item of a set: its timetable.
-    item: StoredSchedule | None = None
+    item: schedule_summary.StoredSchedule | None = None
     #: The time for which `state` was derived.
     as_of: float = field(default=0.0, compare=False)
     #: The oldest first. Only `coord._extensions.jobs.listing` sets this.
@@ -71,10 +62,10 @@ class JobStatus:
 def with_states(
     known: dict[str, JobStatus],
     pauses: Iterable[Pause],
-    schedules: Iterable[ScheduleSummary],
+    schedules: Iterable[schedule_summary.ScheduleSummary],
     serving: Iterable[tuple[str, object]],
     now: float,
-    sets: Iterable[SetSummary] = (),
+    sets: Iterable[set_summary.SetSummary] = (),
 ) -> dict[str, JobStatus]:
     """Complete the status of the jobs that have runs, and add the others. `serving` has the items under SERVING."""
     jobs = defaultdict(JobStatus, known)
@@ -94,10 +85,10 @@ def with_states(
     return dict(sorted(jobs.items()))
 
 
-def item_status(parent: JobStatus, item: ItemSummary) -> JobStatus:
+def item_status(parent: JobStatus, item: set_summary.ItemSummary) -> JobStatus:
     """Return the status of an item of the set `parent`, without its pause and its attempts."""
     now = parent.as_of
-    (schedule,) = summarize_schedules([item.schedule], filter(None, [item.run]), now)
+    (schedule,) = schedule_summary.summarize_schedules([item.schedule], filter(None, [item.run]), now)
     schedule = schedule._replace(overdue=max(0.0, now - item.deadline))
     return JobStatus(item.state, schedule, item.run, workers=parent.workers, item=item.schedule, as_of=now)
 
@@ -106,7 +97,7 @@ def workers_in(serving: Iterable[tuple[str, object]]) -> dict[str, list[str]]:
     workers = defaultdict(list)
     for path, value in serving:
         worker = shown(path.removeprefix(SERVING))
-        for definition in declared_in(value):
+        for definition in schedule_summary.declared_in(value):
             workers[definition.rpartition("/")[0]].append(worker)
     return dict(workers)
 

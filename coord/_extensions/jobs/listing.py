@@ -14,6 +14,7 @@ from coord._consensus.names import item_of, key_job, parse_job, set_of, slots_jo
 from coord._extensions.jobs.records import PAUSED, RECORDS, RETRY_DELAYS, RUNNING
 from coord._extensions.jobs.store import JobSource
 from coord._features.calls.config_writes import Entry
+from coord._records import set_summary
 from coord._records.job_attempts import Attempt, PlacedAttempt, newest_first, placed_attempts
 from coord._records.job_items import ANNOUNCED
 from coord._records.job_pause import Pause, is_pause_path, last_pauses, marks_prefix, paused_job, read_pause
@@ -25,13 +26,6 @@ from coord._records.schedule_summary import (
     read_schedule,
     summarize_schedules,
     without_removed,
-)
-from coord._records.set_summary import (
-    Overview,
-    fold,
-    summarize_set,
-    summarize_sets,
-    without_parts,
 )
 from coord._records.timetable import SCHEDULES, SERVING, serving_owner
 from coord._reporting.job_status import ActiveRun, JobStatus, item_status, with_states, workers_in
@@ -116,11 +110,13 @@ def statuses_of(store: JobSource, only: str | None, runs: dict[str, JobRuns]) ->
     sets = dict(overview.sets)
     for name in (one.removesuffix(ANNOUNCED) for one in announced):
         if name not in sets and only in (None, name):
-            sets[name] = summarize_set(name, [], {}, {}, now)
+            sets[name] = set_summary.summarize_set(name, [], {}, {}, now)
     jobs = {job.name: JobStatus(summary=job) for job in overview.jobs}
     for name in jobs.keys() - sets.keys():
         jobs[name].attempts, jobs[name].active = runs[name].attempts(), runs[name].active(name)
-    pauses = without_parts(pauses_of(store, only))  # unlike `overview_of`, this raises if they cannot be read
+    pauses = set_summary.without_parts(
+        pauses_of(store, only)
+    )  # unlike `overview_of`, this raises if they cannot be read
     jobs = with_states(jobs, pauses, overview.schedules, serving, now, sets.values())
     for name, summary in sets.items():
         started = (item.run for item in summary.items.values() if item.run)
@@ -235,7 +231,7 @@ def pauses_of(store: JobSource, name: str | None) -> list[Pause]:
     return [pause for pause in pauses.values() if _is_selected(pause.name, name)]
 
 
-def overview_of(store: JobSource, name: str | None, runs: dict[str, JobRuns]) -> Overview:
+def overview_of(store: JobSource, name: str | None, runs: dict[str, JobRuns]) -> set_summary.Overview:
     """Read the schedule and the pause of the job or set `name`, or of all jobs. `runs` is the result of `runs_of`."""
     items = store.items(SCHEDULES if name is None else f"{SCHEDULES}{name}/")
     stored = [one for item in items if (one := read_schedule(*item)) is not None and _is_selected(one.name, name)]
@@ -250,8 +246,8 @@ def overview_of(store: JobSource, name: str | None, runs: dict[str, JobRuns]) ->
         slots = slots_job(name)
         runs = runs | {slots: JobRuns([], store.holders(slots).get(slots))}
     jobs = [job for one, its in runs.items() if (job := its.summary(one, now))]
-    schedules = summarize_schedules(without_parts(stored), jobs, now, pauses, serving)
-    return fold(jobs, schedules, pauses, summarize_sets(stored, jobs, pauses, now), now)
+    schedules = summarize_schedules(set_summary.without_parts(stored), jobs, now, pauses, serving)
+    return set_summary.fold(jobs, schedules, pauses, set_summary.summarize_sets(stored, jobs, pauses, now), now)
 
 
 def serving_workers(store: JobSource, without: str = "") -> dict[str, list[str]]:

@@ -5,18 +5,11 @@ from collections.abc import Mapping
 from typing import Any
 from weakref import WeakKeyDictionary
 
+from coord._extensions.transactions.participants import postgresql
 from coord._extensions.transactions.participants.base import Xid
 from coord._extensions.transactions.participants.decision_table import CREATE, DecisionTable
 from coord._extensions.transactions.participants.driver import literal
 from coord._extensions.transactions.participants.driver_errors import sqlstate
-from coord._extensions.transactions.participants.postgresql import (
-    DURABLE,
-    NO_PERMISSION,
-    READ_COMMITTED,
-    PostgresTransaction,
-    fail_if,
-    has_failed,
-)
 from coord._logs.logs import Log
 from coord._logs.warn_once import WarnOnce
 from coord.errors import ConfigurationError, TransactionAborted
@@ -38,7 +31,7 @@ _SERVER_PROCESS = "extract(epoch FROM pg_postmaster_start_time()) || '.' || curr
 _schemas: WeakKeyDictionary[Any, str] = WeakKeyDictionary()
 
 
-class Marked(PostgresTransaction, DecisionTable):
+class Marked(postgresql.PostgresTransaction, DecisionTable):
     """A participant that uses a decision table. A database has one such table, regardless of `search_path`."""
 
     #: The schema of the table, quoted.
@@ -54,7 +47,7 @@ class Marked(PostgresTransaction, DecisionTable):
                 self._create_table()
             return self._identify()
         except Exception as error:
-            if sqlstate(error) in (NO_PERMISSION, _NO_SUCH_SCHEMA, _READ_ONLY):
+            if sqlstate(error) in (postgresql.NO_PERMISSION, _NO_SUCH_SCHEMA, _READ_ONLY):
                 raise self._unusable(str(error).partition("\n")[0]) from error
             raise
 
@@ -111,7 +104,7 @@ class Marked(PostgresTransaction, DecisionTable):
         self._schema = schema
         query = f"SELECT outcome, {_SERVER_PROCESS} || '.' || tableoid FROM {self._table}"
         try:
-            rows = self._driver.transact(READ_COMMITTED, f"{query} WHERE id = 'identity'")
+            rows = self._driver.transact(postgresql.READ_COMMITTED, f"{query} WHERE id = 'identity'")
         except Exception as error:
             if sqlstate(error) != _NO_SUCH_TABLE:
                 raise
@@ -164,13 +157,13 @@ class Marked(PostgresTransaction, DecisionTable):
         self._schema = allowed[0][0] if allowed else "public"
         try:
             self._driver.transact(
-                READ_COMMITTED,
+                postgresql.READ_COMMITTED,
                 f"SELECT pg_advisory_xact_lock({_CREATION_LOCK})",  # another role may choose another schema
-                f"SELECT {fail_if({_EXISTS: f'EXISTS (SELECT FROM {_TABLES})'})}",
+                f"SELECT {postgresql.fail_if({_EXISTS: f'EXISTS (SELECT FROM {_TABLES})'})}",
                 CREATE.replace("coord_decisions", self._table),
             )
         except Exception as error:
-            if not has_failed(error, _EXISTS) and sqlstate(error) not in _CREATED_TWICE:
+            if not postgresql.has_failed(error, _EXISTS) and sqlstate(error) not in _CREATED_TWICE:
                 raise
         if not self._find_table():
             raise self._unusable("it is not an ordinary, logged table")
@@ -195,13 +188,13 @@ class Marked(PostgresTransaction, DecisionTable):
                 f"SET LOCAL search_path = {self._schema}, pg_temp",
                 # A paused coordinator may keep its row locked for any time, and recovery has other work.
                 "SET LOCAL lock_timeout = '2s'",
-                f"SELECT {DURABLE}",
+                f"SELECT {postgresql.DURABLE}",
                 *statements,
             )
 
     def _change(self, sql: str, *parameters: str) -> int:
         self._unchecked = False
-        checks = f"SELECT {fail_if(self._checks())}, {DURABLE}"
+        checks = f"SELECT {postgresql.fail_if(self._checks())}, {postgresql.DURABLE}"
         with self._refusals():
             return len(self._driver.execute(checks, f"{_bind(sql, parameters)} RETURNING ''::text"))
 

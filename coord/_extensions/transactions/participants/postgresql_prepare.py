@@ -4,17 +4,10 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 from weakref import WeakKeyDictionary
 
+from coord._extensions.transactions.participants import postgresql
 from coord._extensions.transactions.participants.base import FORMAT_ID, RECOVERABLE, Xid
 from coord._extensions.transactions.participants.driver import literal
 from coord._extensions.transactions.participants.driver_errors import sqlstate
-from coord._extensions.transactions.participants.postgresql import (
-    DURABLE,
-    NO_PERMISSION,
-    PostgresTransaction,
-    fail_if,
-    gid_of,
-    has_failed,
-)
 from coord.errors import ConfigurationError, HeuristicMixed, TransactionAborted
 
 _NO_SUCH_TRANSACTION = "42704"
@@ -25,7 +18,7 @@ _OTHER_ROLE = "coord: harmless, the role is reset before PREPARE"
 _identities: WeakKeyDictionary[Any, str] = WeakKeyDictionary()
 
 
-class Prepared(PostgresTransaction):
+class Prepared(postgresql.PostgresTransaction):
     """A participant that uses PREPARE TRANSACTION."""
 
     guarantee = RECOVERABLE
@@ -70,17 +63,17 @@ class Prepared(PostgresTransaction):
     def _prepare(self) -> None:
         """Prepare under the session's role. Only the role that prepares a branch can finish it, and COMMIT PREPARED
         cannot follow a SET LOCAL ROLE."""
-        role, prepare = literal(self._role), f"PREPARE TRANSACTION {literal(gid_of(self._xid))}"
-        checks = fail_if({**self._checks(), _OTHER_ROLE: f"current_setting('role') <> {role}"})
+        role, prepare = literal(self._role), f"PREPARE TRANSACTION {literal(postgresql.gid_of(self._xid))}"
+        checks = postgresql.fail_if({**self._checks(), _OTHER_ROLE: f"current_setting('role') <> {role}"})
         try:
-            self._driver.end("SAVEPOINT coord", f"SELECT {checks}, {DURABLE}", prepare)
+            self._driver.end("SAVEPOINT coord", f"SELECT {checks}, {postgresql.DURABLE}", prepare)
         except Exception as error:
-            if not has_failed(error, _OTHER_ROLE):
+            if not postgresql.has_failed(error, _OTHER_ROLE):
                 raise
             self._driver.end(
                 "ROLLBACK TO coord",
                 "SET CONSTRAINTS ALL IMMEDIATE",  # deferred triggers must run under the role of the block
-                f"SELECT set_config('role', {role}, true), {DURABLE}",
+                f"SELECT set_config('role', {role}, true), {postgresql.DURABLE}",
                 prepare,
             )
 
@@ -89,12 +82,12 @@ class Prepared(PostgresTransaction):
         if xid is None and not self._may_be_prepared:
             super().tpc_commit()
         else:
-            self._finish(gid_of(xid or self._xid), commit=True)
+            self._finish(postgresql.gid_of(xid or self._xid), commit=True)
 
     def tpc_rollback(self, xid: Xid | None = None) -> None:
         super().tpc_rollback()
         if xid is not None or self._may_be_prepared:
-            self._finish(gid_of(xid or self._xid), commit=False)
+            self._finish(postgresql.gid_of(xid or self._xid), commit=False)
 
     def tpc_recover(self) -> Iterable[Xid]:
         return list(self.prepared_ages())
@@ -116,7 +109,7 @@ class Prepared(PostgresTransaction):
         try:
             self._driver.finish(gid, commit)
         except Exception as error:
-            if sqlstate(error) not in (_NO_SUCH_TRANSACTION, NO_PERMISSION):
+            if sqlstate(error) not in (_NO_SUCH_TRANSACTION, postgresql.NO_PERMISSION):
                 raise
             # A missing branch counts as finished only if it is missing from the right database.
             found = self._transact(

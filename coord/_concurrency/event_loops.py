@@ -125,7 +125,7 @@ def outcome_of[T](work: Future[T]) -> asyncio.Future[T]:
     """Wrap the concurrent future `work` in an asyncio future. Cancelling the wrapper does not cancel `work`."""
     wrapper = ThreadsafeFuture[T]()
 
-    def complete(work: Future[T]) -> None:
+    def complete(work: Future[Any]) -> None:
         if not work.cancelled():
             error = work.exception()
             wrapper.set_result(work.result()) if error is None else wrapper.set_exception(error)

@@ -3,6 +3,7 @@
 import inspect
 import re
 import sys
+from annotationlib import Format, get_annotations
 from collections.abc import Iterator
 from types import ModuleType
 from typing import Any, TypeVar
@@ -24,7 +25,7 @@ def parameters(module: ModuleType) -> dict[str, str]:
         if inspect.isclass(thing):
             pending += [*thing.__bases__, *_public_methods(thing)]
         elif inspect.isfunction(thing):
-            annotations = dict(thing.__annotations__)
+            annotations = get_annotations(thing, format=Format.STRING)
             pending += filter(inspect.isclass, _resolve(annotations.pop("return", ""), thing))
             package = "".join(re.findall(r"^coord\.(aio\.|testing\.)", thing.__module__ + "."))
             for name, annotation in annotations.items():

@@ -94,7 +94,7 @@ def _compiled(function: types.FunctionType, edits: list[Edit], errors_name: str)
     (guard,) = ast.parse(_GUARD.format(errors=errors_name)).body
     assert isinstance(guard, ast.Try)
     guard.body, definition.body = definition.body, [guard]
-    flags = __future__.annotations.compiler_flag
+    flags = function.__code__.co_flags & __future__.annotations.compiler_flag
     module = compile(tree, f"<rewritten {function.__qualname__}>", "exec", flags)
     code = _find(module, function.__code__.co_name)
     assert code.co_freevars == names, f"{function.__qualname__} needs {names}"

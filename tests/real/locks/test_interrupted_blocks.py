@@ -342,7 +342,8 @@ def test_a_collected_generator_cleans_up_under_its_lock(alone, run):
         cycle.append(rows(cycle))
         await anext(cycle[0])
         del cycle
-        gc.collect()
+        # One collection may not suffice, because it does nothing while another thread is collecting.
+        await asyncio.to_thread(until, lambda: (gc.collect(), seen)[1])
         await asyncio.to_thread(until, lambda: not alone.lock("a").locked())
         await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
 

@@ -3,6 +3,7 @@
 import asyncio
 import queue
 import threading
+from concurrent.futures import Future
 
 import pytest
 
@@ -174,5 +175,26 @@ def test_a_slow_shutdown_can_use_the_coordinator_after_the_other_worker_has_ende
     here.sync.config["key"] = 2
     shutdown.ends.set()
     slow.expect("shutdown.complete")
+    with pytest.raises(coord.ClosedError):
+        here.sync.config.get("key")
+
+
+def test_a_startup_that_is_cancelled_early_does_not_keep_the_coordinator_running(here, start, monkeypatch):
+    worker = start().expect()
+    here.sync.config["key"] = 1
+    monkeypatch.setattr(_asgi_lifespan, "spawn", lambda function: Future())
+
+    async def cancel_a_startup():
+        events = asyncio.Queue()
+        events.put_nowait({"type": "lifespan.startup"})
+        lifespan = asyncio.create_task(asgi.Middleware(application, here)(SERVER, events.get, events.put))
+        while not caller_of(here).serving.is_in_lifespan_startup:
+            await asyncio.sleep(0)
+        lifespan.cancel()
+        await asyncio.wait([lifespan])
+
+    asyncio.run_coroutine_threadsafe(cancel_a_startup(), worker.loop).result(MAX_WAIT)
+    here.sync.config["key"] = 2
+    worker.shut_down()
     with pytest.raises(coord.ClosedError):
         here.sync.config.get("key")

@@ -6,7 +6,7 @@ import sys
 from annotationlib import Format, get_annotations
 from collections.abc import Iterator
 from types import ModuleType
-from typing import Any, TypeVar
+from typing import Any, TypeAliasType, TypeVar
 
 
 def parameters(module: ModuleType) -> dict[str, str]:
@@ -50,4 +50,5 @@ def _public_methods(cls: type) -> Iterator[Any]:
 def _resolve(annotation: object, function: Any) -> list[Any]:
     names = vars(sys.modules[function.__module__]) | {one.__name__: one for one in function.__type_params__}
     values = [names[word] for word in re.findall(r"\w+", str(annotation)) if word in names]
-    return [value.__bound__ if isinstance(value, TypeVar) else value for value in values]
+    values = [value.__bound__ if isinstance(value, TypeVar) else value for value in values]
+    return [value.__value__ if isinstance(value, TypeAliasType) else value for value in values]

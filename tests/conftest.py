@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from typing import Any, NoReturn
 
 import pytest
-from hypothesis import HealthCheck, settings
+from hypothesis import HealthCheck, Phase, settings
 
 from coord._logs import logs
 from coord.transports.zeromq import ZeroMQTransport
@@ -31,6 +31,8 @@ for _name, _count in (("coord", 20), ("properties", USUAL_EXAMPLES), ("slow prop
         database=None,
         derandomize=not EXAMPLES,
         print_blob=True,
+        # `explain` starts git, which pure tests refuse. Its error would hide the failure.
+        phases=[phase for phase in Phase if phase is not Phase.explain],
         max_examples=examples(_count),
         stateful_step_count=30,
         suppress_health_check=[HealthCheck.too_slow],

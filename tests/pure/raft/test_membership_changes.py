@@ -19,6 +19,7 @@ from coord._consensus.raft.membership import (
     MemberRecord,
     Membership,
     membership_of,
+    placeholder_name,
     placeholder_of,
     read_membership,
 )
@@ -603,11 +604,9 @@ def test_a_change_never_lets_two_disjoint_majorities_decide(membership: Membersh
     for after in following:
         others = {*membership.voters, *after.voters, *membership.outgoing, *after.outgoing} - some
         decides = joint_result(membership.quorums, some, set()) == WON
-        # A replaced voter and its successor are different voters: a placeholder stands in for the former.
-        renamed = {
-            name for name in others if after.members.get(name) == membership.members.get(name) or name not in some
-        }
-        assert not (decides and joint_result(after.quorums, renamed, set()) == WON), (membership, after)
+        # A new placeholder is the replaced voter under another ID, so that voter must not count on both sides.
+        others -= {one for one in after.placeholders if one not in membership.voters and placeholder_name(one) in some}
+        assert not (decides and joint_result(after.quorums, others, set()) == WON), (membership, after)
 
 
 @given(

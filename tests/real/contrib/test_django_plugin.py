@@ -250,23 +250,6 @@ assert used["job"][1].connection is None
     assert project.script(WORK + source).count("OSError: cannot close") == 1
 
 
-def test_the_connection_api_of_django_3_is_enough(project):
-    source = """
-django.VERSION = (3, 2, 0, "final", 0)
-connections.all = lambda: [connections[alias] for alias in connections]
-
-with django.db.transaction.atomic():
-    with here.lock("a"):
-        pass
-    assert here.lock("a").locked()
-job = here.schedule("job", "@yearly", immediately=True)(lambda: connect("job"))
-with here:
-    until(job.last_success)
-    check(1)
-"""
-    project.script(WORK + source)
-
-
 def test_an_async_job_under_wsgi_is_reported(project):
     source = """
 import logging

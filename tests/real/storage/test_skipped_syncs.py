@@ -5,7 +5,7 @@ import logging
 import shutil
 import subprocess
 import sys
-import threading
+from types import SimpleNamespace
 
 import pytest
 
@@ -21,6 +21,7 @@ from coord._features.calls.caller import caller_of
 from coord._host import lock_files
 from coord._logs import logs
 from coord._platform import containers
+from coord._platform.own_threads import new_thread
 from coord.transports.address import parse_bind
 from support.downtime import age_record
 from support.waiting import MAX_WAIT, until
@@ -172,17 +173,24 @@ def test_the_directory_stays_locked_after_a_loss_that_cannot_be_recorded(tmp_pat
     def fail(*arguments):
         raise OSError(errno.EIO, "injected")
 
-    timers = []
-    monkeypatch.setattr(threading.Timer, "start", lambda timer: timers.append(timer))
+    def hold_back(target, *, name, **options):
+        if name != "coord-unlock":
+            return new_thread(target, name=name, **options)
+        return SimpleNamespace(start=lambda: held_back.append(target))
+
+    held_back, waits = [], []
+    monkeypatch.setattr("coord._backends.member.new_thread", hold_back)
     data = tmp_path / "data"
     with make_node(data) as node:
         take_locks(node)
         monkeypatch.setattr(OsFiles, "sync", fail)
         monkeypatch.setattr(OsFiles, "rename", fail)
-    (timer,) = until(lambda: timers)
-    assert timer.interval == 20
-    assert is_locked(str(data))
-    timer.function()
+    (wait_and_unlock,) = until(lambda: held_back)
+    event = SimpleNamespace(wait=lambda seconds: waits.append((seconds, is_locked(str(data)))))
+    with monkeypatch.context() as patch:
+        patch.setattr("coord._backends.member.threading", SimpleNamespace(Event=lambda: event))
+        wait_and_unlock()
+    assert waits == [(20, True)]
     assert not is_locked(str(data))
 
 

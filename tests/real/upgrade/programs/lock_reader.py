@@ -13,7 +13,7 @@ from coord.contrib import dashboard
 from coord.testing.participants import HookedParticipant
 
 try:
-    from coord._features.transactions.participants.adapt import adapt  # on both releases
+    from coord._features.transactions.participants.adapt import adapt
 except ModuleNotFoundError:  # the module has moved since 0.11.0
     from coord._extensions.transactions.participants.adapt import adapt
 

@@ -7,10 +7,11 @@ import pytest
 
 from support.checkout import ROOT
 
+RELEASE_0_11 = "f31f8bb3"
 #: The release before the changelog's first section, to which users must be able to roll back.
-PREVIOUS = "f31f8bb3"
+PREVIOUS = RELEASE_0_11
 #: The newest protocol version of each release.
-RELEASES = {PREVIOUS: 6}
+RELEASES = {RELEASE_0_11: 6}
 
 
 def unpack(commit: str, parent: Path) -> Path:

@@ -15,6 +15,7 @@ import pytest
 from hypothesis import HealthCheck, Phase, settings
 
 from coord._logs import logs
+from coord.cli.loading import resolve_lazy_imports
 from coord.transports.zeromq import ZeroMQTransport
 from support import depth, durations, leaks, logged_errors, parallelism, server_starts, skips, windows
 from support.checkout import TESTS
@@ -84,7 +85,10 @@ def pytest_collection() -> Iterator[Any]:
     """Exclude the collected objects from garbage collection. They live until the end, and scanning them is slow."""
     gc.disable()
     try:
-        return (yield)
+        collected = yield
+        # A lazy import that a test resolves would keep that test's mock.
+        resolve_lazy_imports()
+        return collected
     finally:
         gc.freeze()
         gc.enable()

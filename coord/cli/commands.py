@@ -5,10 +5,12 @@ import re
 from collections.abc import Callable
 from typing import Any
 
-from coord._settings import setting_warnings
 from coord._version import __version__
-from coord.cli.output import EXIT_CODES
+from coord.cli.loading import load_everything, resolve_lazy_imports
+from coord.cli.output import EXIT_CODES, complain
 from coord.cli.parser import Parser
+lazy from coord._settings import setting_warnings
+lazy from coord.cli.connection.selection import check_applies
 
 #: The commands under each heading of `coord --help`.
 _GROUPS = {
@@ -20,8 +22,6 @@ _GROUPS = {
     "Advanced": "txn register move",
 }
 COMMANDS = tuple(" ".join(_GROUPS.values()).split())
-#: These commands may run a member, which must survive the replacement of the package.
-_RUN_A_MEMBER = ("demo", "node", "bench", "worker")
 
 
 class _MainParser(Parser):
@@ -46,16 +46,28 @@ def build_parser(command: str = "") -> Parser:
     )
     parser.add_argument("--version", action="version", version=f"coord {__version__}")
     parser.set_defaults(parser=parser)  # for `coord completion`
+    # A command sets this if it runs a member, an application or a program, or if it watches.
+    parser.set_defaults(keeps_running=False)
     subparsers = parser.add_subparsers(title="commands", metavar="COMMAND", required=True, parser_class=Parser)
-    if command in _RUN_A_MEMBER:
-        import coord._public  # noqa: F401
     needs_all = command not in COMMANDS or command == "completion"
     for add_parser in dict.fromkeys(map(_load, COMMANDS if needs_all else [command])):
         add_parser(subparsers)
     return parser
 
 
-def warnings_for(command: str) -> list[str]:
+def prepare(command: str, args: argparse.Namespace) -> None:
+    """Load the modules of a parsed command, and check its settings. Raises CommandError if it cannot run."""
+    if command == "completion":
+        return  # it reads only the parsers, and every new shell waits for it
+    if args.keeps_running or (command == "status" and args.watch):
+        load_everything()
+    resolve_lazy_imports()
+    for warning in _warnings_for(command):
+        complain(warning)
+    check_applies(command, args)
+
+
+def _warnings_for(command: str) -> list[str]:
     """Return the warnings about the environment variables that `command` uses."""
     if command == "worker":
         return []  # the application's `from_env` reports them

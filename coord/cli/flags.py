@@ -2,7 +2,7 @@
 
 import argparse
 
-from coord._text.time_text import parse_duration
+lazy from coord._text.time_text import parse_duration
 
 #: The settings needed to reach a remote group, in addition to its addresses.
 REMOTE = {

@@ -46,8 +46,7 @@ def main(arguments: Sequence[str] | None = None, *, application: str = "") -> in
 
 def _run(arguments: Sequence[str], application: str) -> int:
     # Imported here, so that Ctrl-C during the import prints no traceback.
-    from coord.cli.commands import build_parser, warnings_for
-    from coord.cli.connection.selection import check_applies
+    from coord.cli.commands import build_parser, prepare
 
     try:
         parser = build_parser(*arguments[:1])
@@ -58,9 +57,7 @@ def _run(arguments: Sequence[str], application: str) -> int:
             parser.error(f"{arguments[0]!r} must come after the command. Use 'coord COMMAND [options]'.")
         args = parser.parse(arguments)
         args.default_application = application
-        for warning in warnings_for(arguments[0]):
-            complain(warning)
-        check_applies(arguments[0], args)
+        prepare(arguments[0], args)
         code: int = args.func(args)
         return code
     finally:

@@ -6,19 +6,19 @@ import codecs
 import math
 import os
 import re
-import shutil
 import sys
 import time
-import unicodedata
 from collections.abc import Callable, Iterable, Sequence
-from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, TextIO
+lazy import shutil
+lazy import unicodedata
+lazy from datetime import UTC, datetime
 
 from coord._backends.control.errors import OK
-from coord._features.config.json_values import to_json
-from coord._platform.terminals import DUMB, terminal_type
-from coord._text.strings import printable as printable
-from coord._text.strings import printable_lines
+lazy from coord._features.config.json_values import to_json
+lazy from coord._platform.terminals import DUMB, terminal_type
+lazy from coord._text.strings import printable as printable
+lazy from coord._text.strings import printable_lines
 
 if TYPE_CHECKING:
     import argparse  # this module is imported before `main` can handle Ctrl-C

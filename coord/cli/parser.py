@@ -5,9 +5,9 @@ import re
 from collections.abc import Callable, Sequence
 from typing import Any, NoReturn
 
-from coord._backends.stores import POSTGRES_SCHEME
-from coord._settings.paths import expand_path
-from coord._text.strings import printable
+lazy from coord._backends.stores import POSTGRES_SCHEME
+lazy from coord._settings.paths import expand_path
+lazy from coord._text.strings import printable
 
 #: Arguments with these metavars are paths.
 _PATHS = ("FILE", "DIR")

@@ -3,13 +3,13 @@
 import argparse
 from typing import Any
 
-from coord._backends.control.client import ControlClient
 from coord._backends.control.errors import NO_QUORUM, USAGE, CommandError
-from coord.cli.cluster.status_output import UNKNOWN, for_json
-from coord.cli.connection.selection import selected
 from coord.cli.flags import add_node_arguments, add_timeout
 from coord.cli.output import local_time, report, table
 from coord.cli.subparsers import Subparsers
+lazy from coord._backends.control.client import ControlClient
+lazy from coord.cli.cluster.status_output import UNKNOWN, for_json
+lazy from coord.cli.connection.selection import selected
 
 
 def add_parser(subparsers: Subparsers) -> None:

@@ -4,10 +4,10 @@ import argparse
 import os
 
 from coord._backends.control.errors import FAILED, OK, USAGE, CommandError
-from coord._backends.settings import merge, read
-from coord._consensus.security.keys import generate
 from coord.cli.output import complain
 from coord.cli.subparsers import Subparsers
+lazy from coord._backends.settings import merge, read
+lazy from coord._consensus.security.keys import generate
 
 
 def add_parser(subparsers: Subparsers) -> None:

@@ -2,11 +2,11 @@
 
 import argparse
 
-from coord.cli.cluster.ok_to_stop import ok_to_stop
-from coord.cli.connection.selection import selected
 from coord.cli.flags import add_node_arguments, add_timeout, seconds
 from coord.cli.output import report
 from coord.cli.subparsers import Subparsers
+lazy from coord.cli.cluster.ok_to_stop import ok_to_stop
+lazy from coord.cli.connection.selection import selected
 
 _ADD = """Run this on the host of any current member, not on the new host. Before or afterwards, start the new member
 with an empty directory:

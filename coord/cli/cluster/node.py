@@ -4,33 +4,33 @@ Unlike the library, this command owns its process, so it installs signal handler
 """
 
 import argparse
-import logging
 import os
-import queue
-import signal
 import sys
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from functools import partial
+lazy import logging
+lazy import queue
+lazy import signal
 
-from coord._backends.control.client import control_address
 from coord._backends.control.errors import FAILED, OK
-from coord._backends.member import take_commands_at
-from coord._backends.second_group import guard_of
-from coord._backends.settings import Settings
-from coord._concurrency.threads import SIGNAL_CHECK_SECONDS
-from coord._consensus.security.keys import Keys
-from coord._entry_points.node import Node
-from coord._platform.own_threads import new_thread
-from coord._platform.signals import TERMINATION
-from coord._process.stop_limits import LEAVE_SECONDS
-from coord._settings.setting_warnings import alone_by_accident
-from coord.cli.cluster.settings import add_arguments, settings_of
 from coord.cli.output import complain, printable
 from coord.cli.subparsers import Subparsers
-from coord.contrib import systemd
 from coord.errors import CoordError
-from coord.transports.address import Address
+lazy from coord._backends.control.client import control_address
+lazy from coord._backends.member import take_commands_at
+lazy from coord._backends.second_group import guard_of
+lazy from coord._backends.settings import Settings
+lazy from coord._concurrency.threads import SIGNAL_CHECK_SECONDS
+lazy from coord._consensus.security.keys import Keys
+lazy from coord._entry_points.node import Node
+lazy from coord._platform.own_threads import new_thread
+lazy from coord._platform.signals import TERMINATION
+lazy from coord._process.stop_limits import LEAVE_SECONDS
+lazy from coord._settings.setting_warnings import alone_by_accident
+lazy from coord.cli.cluster.settings import add_arguments, settings_of
+lazy from coord.contrib import systemd
+lazy from coord.transports.address import Address
 
 #: Seconds allowed for transferring leadership.
 _STOP_SECONDS = 5.0
@@ -48,7 +48,7 @@ def add_parser(subparsers: Subparsers) -> None:
         "the member failed, 2 a setting is invalid.",
     )
     add_arguments(parser)
-    parser.set_defaults(func=node)
+    parser.set_defaults(func=node, keeps_running=True)
 
 
 def node(args: argparse.Namespace) -> int:

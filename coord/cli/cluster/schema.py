@@ -3,8 +3,8 @@
 import argparse
 
 from coord._backends.control.errors import OK, USAGE, CommandError
-from coord._backends.postgres.schema import install
 from coord.cli.subparsers import Subparsers
+lazy from coord._backends.postgres.schema import install
 
 #: PostgreSQL truncates longer names, so the privileges could go to another role.
 _ROLE_BYTES_MAX = 63

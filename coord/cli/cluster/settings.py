@@ -2,13 +2,13 @@
 
 import argparse
 from collections.abc import Mapping
-from dataclasses import replace
 from typing import Any
+lazy from dataclasses import replace
 
-import coord.peer_list as peer_list
-from coord._backends.settings import Settings, merge, parse_options, read
-from coord._settings.paths import expand_path
 from coord.errors import ConfigurationError
+lazy import coord.peer_list as peer_list
+lazy from coord._backends.settings import Settings, merge, parse_options, read
+lazy from coord._settings.paths import expand_path
 
 #: String settings and their help texts. The environment variables are COORD_NAME and so on.
 TEXTS = {

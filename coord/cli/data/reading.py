@@ -12,13 +12,13 @@ from contextlib import contextmanager
 from functools import partial
 from typing import TYPE_CHECKING
 
-from coord._backends.control.client import ControlClient
 from coord._backends.control.errors import NO_QUORUM, TIMEOUT, CommandError
-from coord._client.moved import closed_warning
-from coord._consensus.machine.commands import HANDED_OVER
-from coord.cli.connection.selection import selected
-from coord.cli.connection.takeover import MemberConnection
 from coord.cli.output import complain
+lazy from coord._backends.control.client import ControlClient
+lazy from coord._client.moved import closed_warning
+lazy from coord._consensus.machine.commands import HANDED_OVER
+lazy from coord.cli.connection.selection import selected
+lazy from coord.cli.connection.takeover import MemberConnection
 
 if TYPE_CHECKING:
     from coord.cli.connection.stopped import StoppedMember

@@ -2,13 +2,13 @@
 
 import argparse
 
-from coord._backends.control.client import MARGIN_SECONDS
 from coord._backends.control.errors import FAILED, OK, CommandError
-from coord.cli.connection.selection import selected
-from coord.cli.data.config import print_entry, replacement, value_of, warn_about_string
 from coord.cli.flags import add_node_arguments, add_timeout
 from coord.cli.output import print_json, printable, report
 from coord.cli.subparsers import Subparsers
+lazy from coord._backends.control.client import MARGIN_SECONDS
+lazy from coord.cli.connection.selection import selected
+lazy from coord.cli.data.config import print_entry, replacement, value_of, warn_about_string
 
 
 def add_parser(subparsers: Subparsers) -> None:

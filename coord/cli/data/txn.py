@@ -3,12 +3,12 @@
 import argparse
 from typing import Any
 
-from coord._backends.control.client import MARGIN_SECONDS
 from coord._backends.control.errors import FAILED, OK, CommandError
-from coord.cli.connection.selection import selected
 from coord.cli.flags import add_node_arguments, add_timeout
 from coord.cli.output import print_json, printable, report, table
 from coord.cli.subparsers import Subparsers
+lazy from coord._backends.control.client import MARGIN_SECONDS
+lazy from coord.cli.connection.selection import selected
 
 _RESOLVE_HELP = """\
 Without options, this command is always safe. Use the options only if no worker can reach a database any more, or if

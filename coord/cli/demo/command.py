@@ -2,17 +2,17 @@
 
 import argparse
 import os
-import shutil
-import signal
-import tempfile
-from pathlib import Path
+lazy import shutil
+lazy import signal
+lazy import tempfile
+lazy from pathlib import Path
 
 from coord._backends.control.errors import FAILED, OK
-from coord._platform.signals import TERMINATION
-from coord.cli.demo.processes import Workers
-from coord.cli.demo.story import Story
 from coord.cli.output import BOLD, style
 from coord.cli.subparsers import Subparsers
+lazy from coord._platform.signals import TERMINATION
+lazy from coord.cli.demo.processes import Workers
+lazy from coord.cli.demo.story import Story
 
 #: A socket path is limited to 103 bytes on macOS. A directory path of this length leaves room for the sockets in it.
 _DIRECTORY_BYTES_MAX = 80
@@ -46,7 +46,7 @@ def add_parser(subparsers: Subparsers) -> None:
         action="store_true",
         help="print the addresses of the metrics and the dashboard, keep running until Ctrl-C, then verify again",
     )
-    parser.set_defaults(func=demo)
+    parser.set_defaults(func=demo, keeps_running=True)
 
 
 def demo(args: argparse.Namespace) -> int:

@@ -5,22 +5,22 @@ The load comes from a `coord.connect` client in this process. `coord.cli.diagnos
 
 import argparse
 import sys
-import threading
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import asdict, dataclass
+lazy import threading
+lazy from dataclasses import asdict, dataclass
 
 from coord._backends.control.errors import FAILED, OK, USAGE, CommandError
-from coord._entry_points.client import Client, connect
-from coord._platform.clock import clock
-from coord._platform.own_threads import new_thread
-from coord.cli.connection.in_process import start_client
-from coord.cli.connection.selection import selected
-from coord.cli.diagnostics import load
-from coord.cli.diagnostics.load import Histogram, Result
 from coord.cli.flags import add_node_arguments, add_timeout, seconds
 from coord.cli.output import DIM, GREEN, RED, Canvas, bar, print_json, style, table
 from coord.cli.subparsers import Subparsers
+lazy from coord._entry_points.client import Client, connect
+lazy from coord._platform.clock import clock
+lazy from coord._platform.own_threads import new_thread
+lazy from coord.cli.connection.in_process import start_client
+lazy from coord.cli.connection.selection import selected
+lazy from coord.cli.diagnostics import load
+lazy from coord.cli.diagnostics.load import Histogram, Result
 
 CALLS = {"put": load.puts, "read": load.reads, "lock": load.own_lock}
 #: Prefix of all keys and locks that the benchmark uses. It deletes the keys at the end.
@@ -83,7 +83,7 @@ def add_parser(subparsers: Subparsers) -> None:
     )
     add_node_arguments(parser)
     add_timeout(parser)
-    parser.set_defaults(func=measure)
+    parser.set_defaults(func=measure, keeps_running=True)
 
 
 def _connect(args: argparse.Namespace) -> Client:

@@ -12,14 +12,14 @@ import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
-from coord._backends.control.client import ControlClient, Unreachable
 from coord._backends.control.errors import FAILED, NO_QUORUM, OK, USAGE, CommandError
-from coord._consensus.raft.quorum import majority
-from coord._platform.clock import clock
-from coord.cli.connection.selection import selected
 from coord.cli.flags import add_node_arguments, add_timeout
 from coord.cli.output import complain, print_json, printable, table
 from coord.cli.subparsers import Subparsers
+lazy from coord._backends.control.client import ControlClient, Unreachable
+lazy from coord._consensus.raft.quorum import majority
+lazy from coord._platform.clock import clock
+lazy from coord.cli.connection.selection import selected
 
 DIVERGED, NOT_COMPARABLE = FAILED, NO_QUORUM
 #: Seconds between queries while the members' indexes differ.

@@ -17,8 +17,8 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sized
 from dataclasses import dataclass, field
 
-from coord._coordinator.coordinator import Coordinator
 from coord._platform.own_threads import new_thread
+lazy from coord._coordinator.coordinator import Coordinator
 
 VALUE_BYTES = 256
 #: Number of keys, 8 bytes each, that are written and read in round-robin order.

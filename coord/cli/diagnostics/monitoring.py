@@ -1,10 +1,10 @@
 """`coord monitoring`: prints configuration files for Prometheus and Grafana."""
 
-import json
+lazy import json
 
 from coord._backends.control.errors import OK
 from coord.cli.subparsers import Subparsers
-from coord.metrics import alerts, dashboard
+lazy from coord.metrics import alerts, dashboard
 
 
 def add_parser(subparsers: Subparsers) -> None:

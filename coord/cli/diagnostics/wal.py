@@ -4,14 +4,15 @@ It validates the log with `coord._consensus.storage.recovery`, as a member does 
 """
 
 import argparse
-import json
 import sys
 from collections.abc import Callable, Iterator
+lazy import json
 
-from coord._consensus.advice import Deployment, how_to_replace_data
-from coord._consensus.storage.directory import DamagedIdentity, read_identity
-from coord._consensus.storage.files import Files, OsFiles
-from coord._consensus.storage.records import (
+from coord.cli.subparsers import Subparsers
+lazy from coord._consensus.advice import Deployment, how_to_replace_data
+lazy from coord._consensus.storage.directory import DamagedIdentity, read_identity
+lazy from coord._consensus.storage.files import Files, OsFiles
+lazy from coord._consensus.storage.records import (
     CHECKPOINT,
     KIND_NAMES,
     SEGMENT_HEADER_BYTES,
@@ -21,10 +22,9 @@ from coord._consensus.storage.records import (
     read_record,
     read_segment_header,
 )
-from coord._consensus.storage.recovery import is_segment_name, read_log
-from coord._consensus.storage.snapshots import DamagedSnapshot, is_snapshot_name, read_meta, verify_content
-from coord._text.strings import printable
-from coord.cli.subparsers import Subparsers
+lazy from coord._consensus.storage.recovery import is_segment_name, read_log
+lazy from coord._consensus.storage.snapshots import DamagedSnapshot, is_snapshot_name, read_meta, verify_content
+lazy from coord._text.strings import printable
 
 OK, DAMAGED, USAGE = 0, 1, 2
 #: A running member may delete a segment during a read, in which case the whole read is retried.

@@ -4,38 +4,38 @@
 """
 
 import argparse
-import getpass
 import math
 import os
-import socket
 from collections.abc import Callable
 from contextlib import suppress
-from datetime import datetime
 from functools import partial
+lazy import getpass
+lazy import socket
+lazy from datetime import datetime
 
 from coord._backends.control.errors import FAILED, OK, USAGE, CommandError
-from coord._consensus.names import item_job, set_of, shown_job
-from coord._extensions.dashboard.job_rows import item_row
-from coord._extensions.jobs import operations
-from coord._extensions.jobs.listing import find_job, list_jobs
-from coord._extensions.jobs.records import DONE, PAUSED, RAN, RUNNING
-from coord._extensions.jobs.store import JobStore
-from coord._extensions.jobs.triggers import trigger
-from coord._features.usage.arguments import NAME_BYTES_MAX, check_name
-from coord._platform.users import current_user
-from coord._records.job_trigger import run_command
-from coord._records.timetable import period_key
-from coord._reporting.job_outlook import abandoned_run, is_single_run
-from coord._reporting.job_status import JobStatus
-from coord._text.strings import printable
-from coord._text.time_text import parse_time
-from coord.cli.connection.job_store import ControlStore
-from coord.cli.connection.selection import selected
 from coord.cli.flags import add_node_arguments, seconds
-from coord.cli.jobs import job_output
 from coord.cli.output import report
 from coord.cli.subparsers import Subparsers
 from coord.errors import CoordError
+lazy from coord._consensus.names import item_job, set_of, shown_job
+lazy from coord._extensions.dashboard.job_rows import item_row
+lazy from coord._extensions.jobs import operations
+lazy from coord._extensions.jobs.listing import find_job, list_jobs
+lazy from coord._extensions.jobs.records import DONE, PAUSED, RAN, RUNNING
+lazy from coord._extensions.jobs.store import JobStore
+lazy from coord._extensions.jobs.triggers import trigger
+lazy from coord._features.usage.arguments import NAME_BYTES_MAX, check_name
+lazy from coord._platform.users import current_user
+lazy from coord._records.job_trigger import run_command
+lazy from coord._records.timetable import period_key
+lazy from coord._reporting.job_outlook import abandoned_run, is_single_run
+lazy from coord._reporting.job_status import JobStatus
+lazy from coord._text.strings import printable
+lazy from coord._text.time_text import parse_time
+lazy from coord.cli.connection.job_store import ControlStore
+lazy from coord.cli.connection.selection import selected
+lazy from coord.cli.jobs import job_output
 
 type _Action = Callable[[JobStore, argparse.Namespace], int]
 

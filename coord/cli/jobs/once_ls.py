@@ -6,20 +6,20 @@ It only reads config keys and locks, so the member need not know about schedules
 import argparse
 from typing import Any
 
-from coord._backends.control.client import Unreachable
 from coord._backends.control.errors import FAILED, CommandError
-from coord._consensus.names import is_part, key_job
-from coord._extensions.dashboard.job_rows import counts_text
-from coord._extensions.jobs.listing import JobRuns, overview_of, records_of, runs_of
-from coord._records.job_state import JobHolder
-from coord._records.job_summary import JobSummary
-from coord._records.schedule_summary import ScheduleSummary
-from coord._records.set_summary import Overview
-from coord._records.timetable import SCHEDULES, period_key
-from coord._reporting.job_status import LATE_SECONDS
-from coord.cli.connection.job_store import ControlStore
-from coord.cli.connection.selection import selected
 from coord.cli.output import complain, local_time, report, table, zoned_time
+lazy from coord._backends.control.client import Unreachable
+lazy from coord._consensus.names import is_part, key_job
+lazy from coord._extensions.dashboard.job_rows import counts_text
+lazy from coord._extensions.jobs.listing import JobRuns, overview_of, records_of, runs_of
+lazy from coord._records.job_state import JobHolder
+lazy from coord._records.job_summary import JobSummary
+lazy from coord._records.schedule_summary import ScheduleSummary
+lazy from coord._records.set_summary import Overview
+lazy from coord._records.timetable import SCHEDULES, period_key
+lazy from coord._reporting.job_status import LATE_SECONDS
+lazy from coord.cli.connection.job_store import ControlStore
+lazy from coord.cli.connection.selection import selected
 
 #: Record fields that only `coord job` reports.
 _OMITTED = "crashes", "delay", "earlier", "resumable", "revision", "success_revision", "traceback", "triggered_by"

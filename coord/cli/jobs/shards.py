@@ -6,17 +6,17 @@ It only reads config keys and locks, so the member need not know about shards, a
 import argparse
 from typing import Any
 
-from coord._backends.control.client import LIST_SECONDS, ControlClient
 from coord._backends.control.errors import FAILED, CommandError
-from coord._consensus.machine.records import KeyRecord
-from coord._consensus.machine.values import encode_value
-from coord._consensus.names import shard_lock, shard_locks_prefix
-from coord._records import shard_layout
-from coord._records.shard_summary import ShardSummary, StoredSet, read_set, summarize_set
-from coord.cli.connection.selection import selected
 from coord.cli.flags import add_node_arguments
 from coord.cli.output import report, table
 from coord.cli.subparsers import Subparsers
+lazy from coord._backends.control.client import LIST_SECONDS, ControlClient
+lazy from coord._consensus.machine.records import KeyRecord
+lazy from coord._consensus.machine.values import encode_value
+lazy from coord._consensus.names import shard_lock, shard_locks_prefix
+lazy from coord._records import shard_layout
+lazy from coord._records.shard_summary import ShardSummary, StoredSet, read_set, summarize_set
+lazy from coord.cli.connection.selection import selected
 
 _DESCRIPTION = """\
 List the shard sets and the number of items that each worker owns, according to this node."""

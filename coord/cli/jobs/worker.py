@@ -4,34 +4,34 @@ Unlike the library, this command owns its process, so it installs signal handler
 """
 
 import argparse
-import asyncio
 import io
-import logging
 import os
-import signal
 import sys
-import threading
 import time
 from contextlib import suppress
+lazy import asyncio
+lazy import logging
+lazy import signal
+lazy import threading
 
 from coord._backends.control.errors import FAILED, OK, USAGE, CommandError
-from coord._client.stop_state import StopPhase
-from coord._coordinator.coordinator import Coordinator
-from coord._features.calls.caller import caller_of
-from coord._features.locks.open_work import exempt_enclosing
-from coord._features.stopping import procedure
-from coord._logs import logs
-from coord._platform import forks, green_threads
-from coord._platform.clock import clock
-from coord._platform.signals import TERMINATION, available, die_of
-from coord._process import frameworks
-from coord._process.exit_threads import application_threads
-from coord._process.stop_limits import FINAL_SECONDS, GRACE_SECONDS, LEAVE_SECONDS
-from coord._process.who_serves import Evidence
-from coord.aio.bridge import bind_handles, spawn
 from coord.cli.flags import seconds
-from coord.cli.jobs import application
 from coord.cli.subparsers import Subparsers
+lazy from coord._client.stop_state import StopPhase
+lazy from coord._coordinator.coordinator import Coordinator
+lazy from coord._features.calls.caller import caller_of
+lazy from coord._features.locks.open_work import exempt_enclosing
+lazy from coord._features.stopping import procedure
+lazy from coord._logs import logs
+lazy from coord._platform import forks, green_threads
+lazy from coord._platform.clock import clock
+lazy from coord._platform.signals import TERMINATION, available, die_of
+lazy from coord._process import frameworks
+lazy from coord._process.exit_threads import application_threads
+lazy from coord._process.stop_limits import FINAL_SECONDS, GRACE_SECONDS, LEAVE_SECONDS
+lazy from coord._process.who_serves import Evidence
+lazy from coord.aio.bridge import bind_handles, spawn
+lazy from coord.cli.jobs import application
 
 _log = logs.Log("coord.host")
 
@@ -84,7 +84,7 @@ def add_parser(subparsers: Subparsers) -> None:
         help="how long running work and non-daemon threads may take after the signal, such as 90 or 10m "
         f"(default: {GRACE_SECONDS:g} s)",
     )
-    parser.set_defaults(func=worker)
+    parser.set_defaults(func=worker, keeps_running=True)
 
 
 def worker(args: argparse.Namespace) -> int:

@@ -13,18 +13,18 @@ import contextlib
 import math
 import os
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Any
+lazy from dataclasses import dataclass
 
-from coord._backends.control.client import ControlClient, Unreachable
 from coord._backends.control.errors import FAILED, OK, TIMEOUT, CommandError
-from coord._backends.control.protocol import DONE, ENDING, HELD, LEASE, LOST, RELEASE, WAITING
-from coord._platform.clock import clock
-from coord._platform.posix import select
 from coord.cli.flags import seconds
-from coord.cli.locks.child import Child, Signals
 from coord.cli.output import printable
-from coord.transports.poller import wait_readable
+lazy from coord._backends.control.client import ControlClient, Unreachable
+lazy from coord._backends.control.protocol import DONE, ENDING, HELD, LEASE, LOST, RELEASE, WAITING
+lazy from coord._platform.clock import clock
+lazy from coord._platform.posix import select
+lazy from coord.cli.locks.child import Child, Signals
+lazy from coord.transports.poller import wait_readable
 
 #: SIGKILL is sent this many seconds before the lease ends, or a quarter of the time from SIGTERM to that end, if that
 #: is less.

@@ -16,22 +16,22 @@ import time
 from contextlib import AbstractContextManager, closing, nullcontext
 
 from coord._backends.control.errors import TIMEOUT, USAGE, CommandError, exit_code
-from coord._backends.extras import loading
-from coord._backends.settings import merge
-from coord._backends.stores import is_postgres_url
-from coord._consensus.machine.commands import CLOSED, HANDED_OVER, OPEN
-from coord._consensus.machine.move import MoveProgress
-from coord._consensus.storage.directory import is_locked
-from coord._platform.clock import clock
-from coord.cli.connection.selection import selected
-from coord.cli.connection.standby import start_stopped
-from coord.cli.connection.stopped import read_directory
 from coord.cli.flags import add_node_arguments, add_timeout, seconds
 from coord.cli.output import complain, printable, report
-from coord.cli.recovery.move_target import NamespaceClaim, Target
-from coord.cli.recovery.register_use import may_have_registers
 from coord.cli.subparsers import Subparsers
 from coord.errors import ConfigurationError, CoordError
+lazy from coord._backends.extras import loading
+lazy from coord._backends.settings import merge
+lazy from coord._backends.stores import is_postgres_url
+lazy from coord._consensus.machine.commands import CLOSED, HANDED_OVER, OPEN
+lazy from coord._consensus.machine.move import MoveProgress
+lazy from coord._consensus.storage.directory import is_locked
+lazy from coord._platform.clock import clock
+lazy from coord.cli.connection.selection import selected
+lazy from coord.cli.connection.standby import start_stopped
+lazy from coord.cli.connection.stopped import read_directory
+lazy from coord.cli.recovery.move_target import NamespaceClaim, Target
+lazy from coord.cli.recovery.register_use import may_have_registers
 
 #: Seconds between checks for remaining holds.
 _POLL_SECONDS = 0.5
@@ -60,7 +60,7 @@ def add_parser(subparsers: Subparsers) -> None:
     )
     add_timeout(parser)
     add_node_arguments(parser)
-    parser.set_defaults(func=run)
+    parser.set_defaults(func=run, keeps_running=True)
 
 
 def run(args: argparse.Namespace) -> int:

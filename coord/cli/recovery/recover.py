@@ -5,15 +5,15 @@ import os
 import sys
 from collections.abc import Iterable, Iterator
 
-from coord._backends.backup.new_group import NewGroup, force_new_group, mint, raise_tokens
-from coord._backends.backup.survey import Survey, survey
 from coord._backends.control.errors import OK, USAGE, CommandError
-from coord._consensus.storage.offline import StoppedDirectory, open_stopped
-from coord.cli.connection.selection import local_defaults
 from coord.cli.flags import add_output
 from coord.cli.output import print_json, printable
 from coord.cli.subparsers import Subparsers
 from coord.errors import ConfigurationError
+lazy from coord._backends.backup.new_group import NewGroup, force_new_group, mint, raise_tokens
+lazy from coord._backends.backup.survey import Survey, survey
+lazy from coord._consensus.storage.offline import StoppedDirectory, open_stopped
+lazy from coord.cli.connection.selection import local_defaults
 
 _DESCRIPTION = """\
 Use this only if a majority of the members and their disks are permanently lost. It converts the data directory of a

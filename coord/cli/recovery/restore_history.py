@@ -1,14 +1,14 @@
 """Numbers the groups that are restored from one backup, so that they never share an identity or a token."""
 
 import errno
-import json
 import os
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Any
+lazy import json
 
 from coord._backends.control.errors import USAGE, CommandError
-from coord._platform import file_locks, files
+lazy from coord._platform import file_locks, files
 
 #: Suffix of the file next to a backup that records which groups were restored from it on this machine.
 HISTORY_SUFFIX = ".restores"

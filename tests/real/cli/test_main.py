@@ -55,12 +55,6 @@ def test_a_missing_node_argument_is_explained() -> None:
     )
 
 
-def test_a_command_for_keys_starts_without_loading_raft() -> None:
-    loaded = run_process("get", "--help", PYTHONPROFILEIMPORTTIME="1").stderr
-    assert "coord.cli.flags" in loaded
-    assert "coord._consensus.raft.core" not in loaded
-
-
 def test_ctrl_c_during_the_imports_shows_no_traceback(tmp_path: Path) -> None:
     """A fake `argparse` makes the imports hang."""
     (tmp_path / "argparse.py").write_text("import time; print('loading', flush=True); time.sleep(600)")

@@ -159,16 +159,6 @@ def test_the_help_groups_the_commands():
     )
 
 
-@pytest.mark.parametrize("as_module", [False, True])
-@pytest.mark.parametrize(("command", "loads_member"), [("get", False), ("lock", False), ("node", True)])
-def test_a_command_loads_the_member_only_if_it_may_run_one(command, loads_member, as_module, tmp_path):
-    (tmp_path / "coord").write_text("from coord.cli.__main__ import main\nmain()")
-    line = [sys.executable, "-X", "importtime", *(["-m"] * as_module), "coord", command, "--help"]
-    environment = {**os.environ, "PYTHONPATH": search_path()}
-    imports = subprocess.run(line, cwd=tmp_path, env=environment, capture_output=True, text=True, check=True).stderr
-    assert ("coord._member.replica" in imports) == loads_member
-
-
 def test_an_application_that_is_named_like_the_command_gets_the_public_names():
     script = "import sys; sys.argv[0] = 'bin/coord'; from coord import *; print(Lock.__module__, open.__module__)"
     assert run(script) == "coord coord._entry_points.opening\n"

@@ -31,7 +31,8 @@ class PrefixIndex[T]:
 
     def _count(self, length: int, change: int) -> None:
         self._counts[length] += change
-        self._lengths = tuple(sorted(+self._counts))
+        if self._counts[length] == max(change, 0):  # the first prefix of this length was added, or the last removed
+            self._lengths = tuple(sorted(+self._counts))
 
     def matching(self, key: str) -> list[T]:
         """Return the items registered under any prefix of `key`, shortest prefix first."""

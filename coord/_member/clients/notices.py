@@ -12,7 +12,7 @@ from coord._consensus.machine.config_store import ChangeCursor, ConfigStore
 from coord._member.clients.connections import AttachedClient
 
 #: The most keys and prefixes that are tracked for one worker. A worker's own limit is lower.
-TRACKED_MAX = 8192
+TRACKED_MAX = 32_768
 
 
 class NoticeChannel(Protocol):

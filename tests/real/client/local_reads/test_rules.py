@@ -270,6 +270,15 @@ def test_memory_is_bounded_on_both_sides(site, monkeypatch, module, limit, value
         assert len(site.memory.answers) <= 10 and len(site.member.service.notices._by_key) <= 10
 
 
+@pytest.mark.parametrize("method", ["get", "items"])
+def test_the_names_of_empty_answers_count_as_bytes(site, monkeypatch, method):
+    monkeypatch.setattr(local_reads, "BYTES_MAX", 4000)
+    for number in range(12):
+        read = partial(getattr(site.reader.config, method), f"{number:0500}")
+        until(partial(site.is_local, read), "a local read")
+        assert len(site.memory.answers) <= 8
+
+
 def test_a_large_range_is_read_whole_each_time(site):
     for number in range(10):
         site.writer.config[f"large/{number}"] = "x" * 60_000

@@ -64,7 +64,7 @@ class Bench:
     """
 
     def __init__(self, path: str, prefix: str, endpoints: str | None, effort: float) -> None:
-        self.directory, self.prefix, self._effort = Path(path), prefix, effort
+        self.directory, self.prefix, self.effort = Path(path), prefix, effort
         #: The CPU time of each row, in seconds per unit.
         self.rows: dict[str, float] = {}
         self._pids = [os.getpid()]
@@ -111,7 +111,7 @@ class Bench:
 
     def repeat(self, row: str, call: Callable[[int], object], count: int = 0, units_each: int = 1) -> None:
         """Time `call(number)` after one call to warm up. The default `count` suits a single request."""
-        count = count or math.ceil(300 * self._effort)
+        count = count or math.ceil(300 * self.effort)
         call(-1)
         with self.timed(row, count * units_each):
             for number in range(count):
@@ -121,7 +121,7 @@ class Bench:
         """Time `await call(aio, number)` like `repeat`, or once in each of `tasks` concurrent tasks."""
 
         async def main() -> None:
-            aio, count = coord.aio.Coordinator(self.here), tasks or math.ceil(300 * self._effort)
+            aio, count = coord.aio.Coordinator(self.here), tasks or math.ceil(300 * self.effort)
             await call(aio, -1)
             with self.timed(row, count):
                 if tasks:
@@ -144,8 +144,8 @@ class Bench:
         application = dashboard.wsgi(self.here, authorize=lambda environ: "admin")
         environ = {"PATH_INFO": path}
         setup_testing_defaults(environ)
-        for _ in range(count := math.ceil(3 * self._effort)):
-            time.sleep(0.6 * self._effort)  # outlasts short caches
+        for _ in range(count := math.ceil(3 * self.effort)):
+            time.sleep(0.6 * self.effort)  # outlasts short caches
             with self.timed(f"GET {path.partition('?')[0]}{', mounted' if mounted else ''}", count):
                 if mounted:
                     b"".join(application(environ, nothing))
@@ -154,9 +154,9 @@ class Bench:
 
     def observe(self, *commands: tuple[str, ...]) -> None:
         """Time the idle group, its pages, `coord status` and `commands`."""
-        time.sleep(2.5 * self._effort)
-        with self.timed("idle second", 4 * self._effort):
-            time.sleep(4 * self._effort)
+        time.sleep(2.5 * self.effort)
+        with self.timed("idle second", 4 * self.effort):
+            time.sleep(4 * self.effort)
         for path in ("/metrics", "/report.json", "/jobs.json"):
             self.page(path)
         self.page("/report.json", mounted=True)

@@ -7,8 +7,9 @@ import asyncio
 import json
 import sqlite3
 import time
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager, ExitStack
 from datetime import UTC, datetime
 from functools import partial
 from typing import Any
@@ -32,7 +33,7 @@ def scenario(size: int, *, needs_members: bool = False) -> Callable[[Scenario], 
     return lambda function: SCENARIOS.update({function.__name__: (function, size, needs_members)})
 
 
-def use(lock: coord.Lock) -> None:
+def use(lock: AbstractContextManager[object]) -> None:
     with lock:
         pass
 
@@ -65,6 +66,7 @@ def workers(bench: Bench, n: int) -> None:
 def processes(bench: Bench, n: int) -> None:
     """The group has n keys of 400 bytes. Ten times the usual size nearly fills the default quotas."""
     bench.fill(n, "x" * 400)
+    bench.command("--help")
     for arguments in (("put", "one", "x"), ("get", "one"), ("status",), ("job", "ls"), ("lock", "ls")):
         bench.command(*arguments)
     bench.command("snapshot", "save", f"{bench.directory}/backup", row="coord snapshot save, per key", units=n)
@@ -111,6 +113,8 @@ def config_calls(bench: Bench, n: int) -> None:
     bench.repeat("transaction", transact)
     bench.repeat("setdefault of an existing key", lambda number: config.setdefault("a", 1))
     bench.repeat("open and close a watch", lambda number: config.watch("w/").close())
+    bench.repeat("open and close a watch with a callback", lambda number: config.watch("w/", callback=nothing).close())
+    bench.repeat("the block of a watch with a callback", lambda number: use(config.watch("w/", callback=nothing)))
     if peer := bench.redis:
         bench.repeat("peer: Redis GET", lambda number: peer.get("a"))
         bench.repeat("peer: Redis SET", lambda number: peer.set("a", number))
@@ -193,6 +197,7 @@ def lock_names(bench: Bench, n: int) -> None:
         for lock in locks:
             lock.acquire()
     bench.repeat("another lock", lambda number: use(here.lock("other")))
+    bench.repeat("another lock, shortened name", lambda number: use(here.lock("x" * 1000)))
     bench.repeat("locked", lambda number: locks[0].locked())
     bench.repeat("describe", lambda number: locks[0].describe())
     bench.repeat("sibling: linearizable get", lambda number: here.config.get("k", linearizable=True))
@@ -202,6 +207,35 @@ def lock_names(bench: Bench, n: int) -> None:
             lock.release()
     with bench.timed("stop, per lock", n - n // 2):
         here.stop()
+
+
+@scenario(10)
+def lock_sets(bench: Bench, n: int) -> None:
+    """One block holds n locks, through `locks` or through nested locks. All rows are per lock."""
+    names = [f"{bench.prefix}order/{number}" for number in range(n)]
+
+    def measure(row: str, **options: Any) -> None:
+        def nest(number: int) -> None:
+            with ExitStack() as stack:
+                for name in names:
+                    stack.enter_context(bench.here.lock(name, **options))
+
+        async def together() -> None:
+            aio = coord.aio.Coordinator(bench.here)
+            with bench.timed(f"locks{row}, asyncio", 5 * n):
+                for _ in range(5):
+                    async with aio.locks(*names, **options):
+                        pass
+
+        bench.repeat(f"sibling: nested lock{row}", nest, 5, n)
+        bench.repeat(f"locks{row}", lambda number: use(bench.here.locks(*names, **options)), 5, n)
+        asyncio.run(together())
+
+    measure("")
+    for option, value in {"reentrant": True, "shared": True, "permits": 5, "ttl": 600}.items():
+        measure(f", {option}", **{option: value})
+    with bench.here.locks(*names, reentrant=True):
+        bench.repeat("locks, re-entered", lambda number: use(bench.here.locks(*names, reentrant=True)), 5, n)
 
 
 @scenario(90)
@@ -252,6 +286,57 @@ def elections(bench: Bench, n: int) -> None:
         until(lambda: len(elected) >= n, "the handover")
     with bench.timed("stop, per election", n):
         bench.here.stop()
+
+
+@scenario(30)
+def leader_functions(bench: Bench, n: int) -> None:
+    """One worker runs n leader functions, and then n shard functions, of each form. All rows are per function."""
+    started: list[object] = []
+
+    def waits(work: Any) -> None:
+        started.append(work)
+        work.stopping.wait()
+
+    def yields(work: Any) -> Iterator[None]:
+        started.append(work)
+        yield
+
+    async def waits_async(work: Any) -> None:
+        started.append(work)
+        await asyncio.Event().wait()
+
+    async def yields_async(work: Any) -> AsyncIterator[None]:
+        started.append(work)
+        yield
+
+    def lead(here: Any, name: str, function: Any) -> list[Any]:
+        handles = [here.election(f"{bench.prefix}{name}{number}") for number in range(n)]
+        for handle in handles:
+            handle.on_elected(function)
+            handle.volunteer()
+        return handles
+
+    def own(here: Any, name: str, function: Any) -> list[Any]:
+        handle = here.shards(name, count=n)
+        handle.on_assigned(function)
+        return [handle]
+
+    async def measure(kind: str, begin: Callable[..., list[Any]], function: Any) -> None:
+        is_async, row = function in (waits_async, yields_async), f"{kind} {function.__name__}"
+        started.clear()
+        with bench.timed(f"{row}: start", n):
+            handles = begin(coord.aio.Coordinator(bench.here) if is_async else bench.here, function.__name__, function)
+            await asyncio.to_thread(until, lambda: len(started) >= n, "the start of all functions")
+        with bench.timed(f"{row}: idle second", n * bench.effort):
+            await asyncio.sleep(bench.effort)
+        with bench.timed(f"{row}: end", n):
+            for handle in handles:
+                await (handle.close() if is_async else asyncio.to_thread(handle.close))
+
+    bench.here.config.get("k")  # the start is not part of a row
+    for kind, begin in {"leader": lead, "shard": own}.items():
+        for function in (waits, yields, waits_async, yields_async):
+            asyncio.run(measure(kind, begin, function))
 
 
 @scenario(100)

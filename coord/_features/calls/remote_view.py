@@ -188,8 +188,13 @@ class RemoteView(ConsensusView):
         deadline: float | None = None,
         linearizable: bool = False,
         min_index: int = 0,
+        remember: Callable[[QueryResponse], object] | None = None,
     ) -> Generator[Any, Any, QueryResponse]:
-        """Like `query`, as steps. A thread passes None for `new_waiter`, and waits without yielding."""
+        """Like `query`, as steps. A thread passes None for `new_waiter`, and waits without yielding.
+
+        remember: for a task, receives the response as soon as it arrives, on any thread. Thousands of other tasks may
+            run before this one continues, and each would repeat the query.
+        """
         if new_waiter is None:
             return self.query(
                 query_name,
@@ -202,7 +207,13 @@ class RemoteView(ConsensusView):
         loop = self._loop
         query = self._new_query(query_name, arguments, timeout, deadline, linearizable, min_index, False)
         waiter = new_waiter()
-        query.done = waiter.done
+
+        def done(answer: QueryResponse | CoordError) -> None:
+            if remember is not None and isinstance(answer, QueryResponse):
+                remember(answer)
+            waiter.done(answer)
+
+        query.done = done
         if (answer := (yield from call_in_task(loop, self.remote, query, waiter, query.expires_at))) is None:
             loop.post(partial(self.remote.queries.add, query))
             try:
@@ -210,6 +221,8 @@ class RemoteView(ConsensusView):
             finally:
                 query.abandoned = True
             answer = waiter.answer
+        elif remember is not None:
+            remember(answer)
         return self._checked(query, answer, timeout)
 
     def _new_query(
@@ -858,15 +871,15 @@ class _TaskReader(RemoteReader):
         view, remember = self._view, None
         if self._is_plain and name != "revision":
             name, remember = view.local_reads.track(name, arguments[0], arguments[1:])
-        answer = yield from view.query_steps(
+        return view.query_steps(
             new_waiter,
             name,
             *arguments,
             timeout=self._timeout,
             linearizable=self._linearizable,
             min_index=self._min_index,
+            remember=remember,
         )
-        return answer if remember is None else remember(answer)
 
     def _read(self, query_name: str, *arguments: Any) -> QueryResponse:
         if self._is_plain and not self._answer and (answer := self._view.local_reads.find(arguments[0], arguments[1:])):

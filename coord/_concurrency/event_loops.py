@@ -10,6 +10,9 @@ from functools import partial
 from typing import Any, NamedTuple, Protocol
 
 from coord._concurrency.callback_scope import call_in_scope
+from coord._concurrency.lazy_timers import LazyTimer
+from coord._concurrency.observed_events import Flag
+from coord._concurrency.task_wakeups import schedule_on_loop, wake_task
 from coord._concurrency.thread_pool import ThreadPool
 from coord._concurrency.threads import ReentrantEvent
 
@@ -67,7 +70,7 @@ class TaskWaiter:
         if not self._has_waited and running_event_loop() is self._loop:
             self._answered = True  # the task has read its own response, so the event loop needs no wake-up
         else:
-            schedule_on_loop(self._loop, self._wake)
+            wake_task(self._loop, self._wake)
 
     async def wait(self, seconds: float) -> bool:
         """Wait for the response. Return False if it does not arrive within `seconds`."""
@@ -77,11 +80,15 @@ class TaskWaiter:
         future: asyncio.Future[bool] = self._loop.create_future()
         self._future = weakref.ref(future)
         # This is cheaper than `asyncio.wait`, which matters because it runs for every write.
-        timer = self._loop.call_later(min(seconds, _NEVER_SECONDS), self._settle, future)
+        timer = LazyTimer(self._loop, min(seconds, _NEVER_SECONDS), self._settle, future)
         try:
             return await future
         finally:
             timer.cancel()
+
+    def after_ready_tasks(self, act: Callable[[], object]) -> None:
+        """Call `act` after the tasks that are ready now have run. Call this on the event loop."""
+        self._loop.call_soon(act)
 
     def for_socket(self) -> SocketWaiter:
         """Return a second waiter, with which the task can wait for a socket."""
@@ -148,22 +155,15 @@ def running_event_loop() -> asyncio.AbstractEventLoop | None:
         return None
 
 
-def when_set(event: threading.Event, listener: Callable[[], None]) -> Callable[[], None]:
+def when_set(event: threading.Event | Flag, listener: Callable[[], None]) -> Callable[[], None]:
     """Call `listener` at least once when `event` is set. Return a function that unsubscribes the listener."""
+    if isinstance(event, Flag):
+        return event.when_set(listener)
     assert isinstance(event, ReentrantEvent), "Expected a coord._concurrency.threads.ReentrantEvent."
     event.listeners.append(listener)
     if event.is_set():
         listener()
     return lambda: event.listeners.remove(listener)
-
-
-def schedule_on_loop(loop: asyncio.AbstractEventLoop, act: Callable[[], object]) -> None:
-    """Schedule `act` on the event loop, unless the loop is closed."""
-    try:
-        loop.call_soon_threadsafe(act)
-    except RuntimeError:
-        if not loop.is_closed():
-            raise
 
 
 def this_task() -> asyncio.Task[Any]:
@@ -238,13 +238,13 @@ class Interruption:
     garbage collector ends the block, which releases its lock.
     """
 
-    def __init__(self, event: threading.Event | None = None, overrun: OverrunTimer | None = None) -> None:
+    def __init__(self, event: threading.Event | Flag | None = None, overrun: OverrunTimer | None = None) -> None:
         """Bind to the current task. If `event` is given, the task is interrupted when the event is set."""
         task = this_task()
         self.loop = task.get_loop()
         self._task = weakref.ref(task)
         # A timer is the one reference that a loop keeps until it closes.
-        self._timers: list[weakref.ref[Timer]] = [weakref.ref(self.loop.call_later(_NEVER_SECONDS, id, task))]
+        self._timers: list[weakref.ref[Timer]] = [weakref.ref(LazyTimer(self.loop, _NEVER_SECONDS, id, task))]
         self._overrun = overrun
         self._over = self.interrupted = False
         self._unsubscribe = None if event is None else when_set(event, self.interrupt)
@@ -302,6 +302,7 @@ class Interruption:
                 timer.cancel()
         if self._unsubscribe is not None:
             self._unsubscribe()
+            self._unsubscribe = None  # it refers to this object, and would leave the hold to the garbage collector
         if not self.interrupted:
             return False
         others = task.uncancel() if task is not None else 0

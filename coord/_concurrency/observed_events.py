@@ -3,6 +3,7 @@
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import TYPE_CHECKING
 
 from coord._concurrency.threads import ReentrantEvent
@@ -60,10 +61,22 @@ class Flag:
     #: An event that the application has assigned in place of the own one.
     replacement: threading.Event | None = None
     _event: threading.Event | None = None
+    _listener: Callable[[], object] | None = None
 
     @property
-    def has_event(self) -> bool:
-        return (self.replacement or self._event) is not None
+    def is_watched(self) -> bool:
+        """Whether the flag has ever had an event or a listener."""
+        return (self.replacement or self._event or self._listener) is not None
+
+    def when_set(self, listener: Callable[[], object]) -> Callable[[], None]:
+        """Call `listener` at least once when the flag or its own event is set. Return a function that unsubscribes.
+
+        This needs no event, but works only while `is_watched` is false.
+        """
+        self._listener = listener
+        if self.is_set:
+            listener()
+        return partial(setattr, self, "_listener", lambda: None)
 
     def peek(self) -> bool:
         """Return whether the flag is set, or its event was set directly. The event does not report this check."""
@@ -88,6 +101,11 @@ class Flag:
         for event in self._event, self.replacement:
             if event is not None:
                 event.set()
+        self._notify()
+
+    def _notify(self) -> None:
+        if (listener := self._listener) is not None:
+            listener()
 
     def event(self, new_event: Callable[[], ObservedEvent], on_seen: Callable[[], None]) -> threading.Event:
         """Return the event that follows this flag. Only the first call uses the arguments."""
@@ -95,6 +113,8 @@ class Flag:
             return known
         new = new_event()
         new.on_seen = on_seen
+        if self._listener is not None and isinstance(new, ReentrantEvent):
+            new.listeners.append(self._notify)  # the application may set the event itself
         if self.is_set:  # before another thread can see the event
             new.set()
         # The first thread wins, without a mutex that a signal handler could interrupt.

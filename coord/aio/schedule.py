@@ -18,7 +18,7 @@ from functools import partial
 from traceback import walk_tb
 from typing import TYPE_CHECKING, Any
 
-from coord._concurrency.event_loops import schedule_on_loop
+from coord._concurrency.task_wakeups import schedule_on_loop
 from coord._extensions.jobs.definition import Schedule
 from coord._extensions.jobs.records import JobRun, check_flag
 from coord._extensions.jobs.schedule import INJECTED, declare

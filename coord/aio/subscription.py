@@ -7,7 +7,8 @@ from concurrent.futures import Future
 from functools import partial
 from typing import Any, Self
 
-from coord._concurrency.event_loops import TaskWaiter, outcome_of, running_event_loop, schedule_on_loop
+from coord._concurrency.event_loops import TaskWaiter, outcome_of, running_event_loop
+from coord._concurrency.task_wakeups import schedule_on_loop
 from coord._concurrency.threads import copy_error
 from coord._features.callback_gate import CallbackGate, keeps_waiting
 from coord._features.config.retrying import Closable, Retry, check_known_outage, starts_retries

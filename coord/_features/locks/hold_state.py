@@ -381,8 +381,8 @@ class HoldState:
             return
         run = self.losses.run
         is_only_recording = run is not None and run.has_returned
-        if not is_only_recording and (self.stopping.has_event or self.lost.has_event or self._callbacks):
-            if not self.stopping.has_event:
+        if not is_only_recording and (self.stopping.is_watched or self.lost.is_watched or self._callbacks):
+            if not self.stopping.is_watched:
                 advice = "Check hold.stopping, because hold.lost and on_lost() can report the loss too late."
             elif self._is_unhealthy():
                 advice = "The health check failed, or session.beat() was missed."

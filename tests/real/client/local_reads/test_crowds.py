@@ -8,7 +8,8 @@ import pytest
 
 import coord
 import coord.aio
-from coord._features.calls import inline_caller
+from coord._consensus.wire.client_messages import OK, QueryResponse
+from coord._features.calls import inline_caller, local_reads
 from coord._features.calls.caller import caller_of
 from coord._features.calls.remote_view import RemoteView
 from support.node_group import STEADY
@@ -46,3 +47,11 @@ def test_an_answer_serves_other_tasks_before_its_own_task_continues(tmp_path, mo
         monkeypatch.setattr(inline_caller, "MAX_WAIT_SECONDS", math.inf)
         assert asyncio.run(main()) == [expected, None, *[expected] * 100]
         assert len(queries) == 1
+
+
+def test_the_answers_to_concurrent_reads_of_one_key_count_once():
+    memory, answers = local_reads._Memory(None, None), {}
+    answer = QueryResponse(1, 1, OK, ("k", bytes(100_000), 1, 1, 1, 0, 0))
+    for _ in range(100):
+        local_reads._remember(memory, "k", answers, (), answer)
+    assert 100_000 < memory.bytes < 200_000

@@ -130,7 +130,8 @@ class Composer:
         if not (writes or listen or reads):
             return None
         body = self._row(commands) if appends else b""
-        request = links.Read(applier.state.last, listen, applier.to_notify, body, save=save)
+        # Offering the renewals too would add to the traffic of an idle group.
+        request = links.Read(applier.state.last, listen, applier.to_notify, body, save=save, may_offer=bool(commands))
         self.pending = Pending(now, self.reads, self._renewal if appends else None, appends, writes)
         self._listening = session
         applier.to_notify = set()

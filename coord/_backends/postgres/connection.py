@@ -51,6 +51,10 @@ class Connection(Wakeups):
         self._response: Page | Fetched | None = None
         #: An append has had no response, so its row may be visible without being on the synchronous standby.
         self._has_lost_append = False
+        #: The position of this process's last row.
+        self._appended = 0
+        #: No other process has appended between its last two rows, so an offer would probably be wasted.
+        self._is_sole_writer = True
         self._is_writing = self._is_closed = False
 
     # -- `Link`
@@ -65,7 +69,7 @@ class Connection(Wakeups):
         except CoordError as error:
             return partial(self._failed, error)
         self._credentials.record_success(login.connection.pgconn)
-        if login.is_outdated and may_install:
+        if login.revision < schema.SAFE_REVISION and may_install:
             _log.warning(
                 "In %s, %s. The role %r could not upgrade it, and continues to use it. %s",
                 self._address.shown,
@@ -100,6 +104,9 @@ class Connection(Wakeups):
 
     def send(self, request: Read | Fetch) -> None:
         assert self._open is not None, "not connected"
+        # While the group's lock is stuck, each attempt would leave another offer behind.
+        if (self._is_sole_writer or self._has_lost_append) and isinstance(request, Read):
+            request = request._replace(may_offer=False)
         self._request = request
         self.notified = False
         try:
@@ -155,6 +162,9 @@ class Connection(Wakeups):
         results = dialed.results
         if results.collect() and self._request is not None and self._response is None:
             self._response = page = sql.response(self._request, results.rows)
+            if isinstance(page, Page) and page.appended:
+                self._is_sole_writer = page.appended == self._appended + 1
+                self._appended = page.appended
             if self._has_lost_append and isinstance(page, Page):
                 if page.appended and _carries_commands(self._request):
                     self._has_lost_append = False  # the engine has resent its commands, and this commit was confirmed

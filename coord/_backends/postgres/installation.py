@@ -32,8 +32,8 @@ class SchemaIncomplete(Unavailable):
     """The schema coord is being restored."""
 
 
-def prepare(dialed: Dialed, address: Address, may_install: bool) -> bool:
-    """Check that the schema is usable, and return whether it is outdated. Change nothing unless `may_install`."""
+def prepare(dialed: Dialed, address: Address, may_install: bool) -> int:
+    """Check that the schema is usable, and return its revision. Change nothing unless `may_install`."""
     [revision] = dialed.numbers(schema.FIND_REVISION)
     if not revision:
         _create(dialed, address, may_install)
@@ -47,10 +47,10 @@ def prepare(dialed: Dialed, address: Address, may_install: bool) -> bool:
         raise SchemaIncomplete("the schema coord is incomplete. Finish restoring it")
     if not dialed.numbers(_PRIVILEGES)[0]:
         raise psycopg.errors.InsufficientPrivilege("it needs SELECT, INSERT and DELETE on the tables")
-    if revision >= schema.REVISION:
-        return False
     # The old functions still work, so a role that may not replace them can continue.
-    return not may_install or dialed.attempt(schema.install()) is None
+    if revision < schema.REVISION and may_install and dialed.attempt(schema.install()) is not None:
+        return schema.REVISION
+    return revision
 
 
 def _create(dialed: Dialed, address: Address, may_install: bool) -> None:

@@ -67,6 +67,8 @@ class Read(NamedTuple):
     #: The row begins an epoch, so it may also be appended directly after `after` if the log is empty or not intact.
     begins_epoch: bool = False
     save: Save | None = None
+    #: Another process's append may commit the row with its own. If the row is refused, it may still be appended later.
+    may_offer: bool = False
 
 
 class Page(NamedTuple):

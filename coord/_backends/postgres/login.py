@@ -33,8 +33,8 @@ class Login(NamedTuple):
     dialed: Dialed
     listens: bool
     has_recovered: bool
-    #: The schema has an older revision, and was not upgraded.
-    is_outdated: bool
+    #: The revision of the schema, after any upgrade.
+    revision: int
 
     @property
     def connection(self) -> psycopg.Connection[Any]:
@@ -51,8 +51,8 @@ def log_in(address: Address, may_install: bool) -> Login:
         on_error.callback(dialed.close)
         try:
             _check_server(dialed, address)
-            is_outdated = installation.prepare(dialed, address, may_install)
-            login = Login(dialed, _receives_notifications(dialed), _has_recovered(dialed), is_outdated)
+            revision = installation.prepare(dialed, address, may_install)
+            login = Login(dialed, _receives_notifications(dialed), _has_recovered(dialed), revision)
         except psycopg.Error as error:
             failure = _failure(address, dialed.role, error)
         else:

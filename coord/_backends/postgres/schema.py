@@ -1,4 +1,11 @@
-"""The tables and functions in the database. This module does not need the driver."""
+"""The tables and functions in the database. This module does not need the driver.
+
+An append keeps the group's lock until its commit is on disk. So that the waiting appends can share the next sync, each
+first stores its row as an *offer*. The next holder of the lock moves the offers into the log, after its own row.
+
+Offers are rows of coord.snapshot with a negative position and part, and coord.save() stores them. A table or function
+of their own would need new grants, and would make `pg_restore --clean` of an older dump fail to drop the schema.
+"""
 
 from textwrap import indent
 
@@ -6,11 +13,13 @@ from textwrap import indent
 VERSION = 1
 #: Counts the changes that older releases can use, and that this release can do without. They only replace the bodies of
 #: functions, which locks no table, needs no new privilege, and does not affect logical replication.
-REVISION = 2
+REVISION = 3
+#: The older revisions are `OUTDATED`. This one lacks only the offers, so it is merely slower.
+SAFE_REVISION = 2
 #: The oldest supported server, which introduced `pg_current_xact_id`.
 OLDEST_SERVER = 13
 
-#: What an older revision lacks, and the remedy.
+#: What revision 1 lacks, and the remedy.
 OUTDATED = "the schema coord is from an older release, so tokens can fall after a rollback to a copy of the database"
 UPGRADE = 'Have an administrator run `coord schema | psql "$ADMIN_URL"`. The workers can keep running.'
 
@@ -27,6 +36,15 @@ _STAMP = """pg_postmaster_start_time() + interval '1 microsecond'
         * (pg_get_object_address('database', ARRAY[current_database()::text], '{}')).objid::bigint"""
 #: Revision 1 stored the plain start time. Rejecting its rows would make the upgrade look like a restart.
 _IS_INTACT = "started IN (stamp, pg_postmaster_start_time()) AND xmin = writer"
+#: When the server received the current message, in microseconds. It is the same in all of the message's transactions.
+_ARRIVAL = "(date_part('epoch', statement_timestamp()) * 1e6)::bigint"
+#: Only the committer learns that its wait for a synchronous standby was cancelled, so it must not commit for others.
+_HAS_NO_STANDBY = "current_setting('synchronous_standby_names') = ''"
+#: Microseconds after which a snapshot deletes an offer. Deleting a recent one would block the append that takes it.
+_OFFER_AGE = 60_000_000
+#: Statistics that were collected while a table was small must not make the planner scan it. Each query then has only
+#: one possible plan, which need not be made again for every call.
+_PLANS = "SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan"
 
 #: The tables have their own schema, because migration generators drop unknown tables from the default schema, and some
 #: platforms publish it through an HTTP API.
@@ -44,6 +62,7 @@ CREATE TABLE coord.log (
     body bytea NOT NULL,
     PRIMARY KEY (group_name, position)
 );
+-- A negative position is an offer: a row that waits to be appended to the log, with its negated time and process id.
 CREATE TABLE coord.snapshot (
     position bigint NOT NULL,
     wall bigint NOT NULL,
@@ -56,11 +75,15 @@ CREATE TABLE coord.snapshot (
 
 #: The first key of the advisory locks is "coor" in ASCII.
 _FUNCTIONS = f"""\
--- Statistics that were collected while a table was small must not make the planner scan it.
 CREATE OR REPLACE FUNCTION coord.append(name text, seen bigint, seen_wall bigint, begins_epoch boolean, data bytea)
-RETURNS bigint LANGUAGE plpgsql SET lock_timeout = '2s' SET enable_seqscan = off SET enable_bitmapscan = off AS $$
+RETURNS bigint LANGUAGE plpgsql SET lock_timeout = '2s'
+{_PLANS} AS $$
 DECLARE
     stamp timestamptz := {_STAMP};
+    shares boolean := NOT begins_epoch AND {_HAS_NO_STANDBY};
+    arrival bigint := {_ARRIVAL};
+    locked bigint;
+    own bigint;
     head record;
     allowed boolean;
 BEGIN
@@ -68,6 +91,14 @@ BEGIN
         SET LOCAL synchronous_commit = on;
     END IF;
     PERFORM pg_advisory_xact_lock(1668247410, hashtext(name));
+    -- An earlier holder of the lock may have committed this row from its offer.
+    IF shares THEN
+        SELECT l.position INTO own FROM coord.log l
+        WHERE group_name = name AND l.position > seen AND wall >= arrival * 1000 AND body = data;
+        IF FOUND THEN
+            RETURN own;
+        END IF;
+    END IF;
     SELECT l.position, wall, {_IS_INTACT} AS intact INTO head
     FROM coord.log l WHERE group_name = name ORDER BY l.position DESC LIMIT 1;
     IF NOT FOUND THEN
@@ -81,16 +112,32 @@ BEGIN
     IF NOT allowed THEN
         RETURN 0;
     END IF;
-    INSERT INTO coord.log VALUES (
-        coalesce(head.position, 0) + 1, (extract(epoch FROM clock_timestamp()) * 1e6)::bigint * 1000,
-        stamp, pg_current_xact_id()::xid, name, data);
-    RETURN coalesce(head.position, 0) + 1;
+    own := coalesce(head.position, 0) + 1;
+    locked := (date_part('epoch', clock_timestamp()) * 1e6)::bigint;
+    INSERT INTO coord.log VALUES (own, locked * 1000, stamp, pg_current_xact_id()::xid, name, data);
+    IF begins_epoch THEN
+        -- These offers were checked against a log that may have been replaced.
+        DELETE FROM coord.snapshot s WHERE group_name = name AND s.position < 0;
+    ELSIF shares AND EXISTS (
+        SELECT FROM coord.snapshot s WHERE group_name = name AND s.position BETWEEN -locked AND -arrival)
+    THEN
+        -- Only the offers from this call's own wait, because older ones may have been abandoned.
+        WITH offers AS (
+            DELETE FROM coord.snapshot s WHERE group_name = name AND s.position BETWEEN -locked AND -arrival
+            RETURNING s.position, body)
+        INSERT INTO coord.log
+        SELECT own + row_number() OVER (ORDER BY o.position DESC), locked * 1000,
+            stamp, pg_current_xact_id()::xid, name, body
+        FROM offers o WHERE body <> data;
+    END IF;
+    RETURN own;
 END $$;
 
 -- A page has up to 1,000 rows and about 1 MiB. Each row is its position, timestamp, length and body.
 CREATE OR REPLACE FUNCTION coord.read(name text, seen bigint, seen_wall bigint,
     OUT head bigint, OUT intact boolean, OUT known boolean, OUT page text)
-LANGUAGE plpgsql STABLE SET enable_seqscan = off SET enable_bitmapscan = off AS $$
+LANGUAGE plpgsql STABLE
+{_PLANS} AS $$
 DECLARE
     stamp timestamptz := {_STAMP};
     head_wall bigint;
@@ -118,10 +165,26 @@ BEGIN
 END $$;
 
 -- The header is part 0. It completes a snapshot, so a failover during the upload must not let it be stored.
+-- If taken is negative, data is instead offered as a row that may follow the row at -taken.
 CREATE OR REPLACE FUNCTION coord.save(
     name text, taken bigint, taken_wall bigint, number integer, data bytea, parts integer, keep_from bigint)
-RETURNS void LANGUAGE plpgsql SET lock_timeout = '2s' SET enable_seqscan = off SET enable_bitmapscan = off AS $$
+RETURNS void LANGUAGE plpgsql SET lock_timeout = '2s'
+{_PLANS} AS $$
 BEGIN
+    IF taken < 0 THEN
+        IF {_HAS_NO_STANDBY}
+            AND NOT pg_try_advisory_xact_lock_shared(1668247410, hashtext(name))
+        THEN
+            PERFORM FROM coord.log l WHERE group_name = name AND l.position = -taken AND wall = taken_wall;
+            IF FOUND THEN
+                -- No process acts on an offer, so it needs no sync.
+                SET LOCAL synchronous_commit = off;
+                INSERT INTO coord.snapshot
+                VALUES (-{_ARRIVAL}, 0, -pg_backend_pid(), name, data);
+            END IF;
+        END IF;
+        RETURN;
+    END IF;
     IF NOT EXISTS (SELECT FROM coord.log l WHERE group_name = name AND l.position = taken AND wall = taken_wall)
         OR number = 0 AND parts > (SELECT count(*) FROM coord.snapshot s WHERE group_name = name AND s.position = taken)
     THEN
@@ -129,7 +192,8 @@ BEGIN
     END IF;
     INSERT INTO coord.snapshot VALUES (taken, taken_wall, number, name, data) ON CONFLICT DO NOTHING;
     IF number = 0 THEN
-        DELETE FROM coord.snapshot s WHERE group_name = name AND s.position < taken;
+        DELETE FROM coord.snapshot s WHERE group_name = name AND s.position < taken
+            AND s.position > {_OFFER_AGE} - {_ARRIVAL};
         DELETE FROM coord.log l WHERE group_name = name AND l.position < keep_from;
     END IF;
 END $$;

@@ -41,6 +41,8 @@ _PACKED_PAGE = "format('%s,%s,%s,%s', head, intact, known, encode(decode(page, '
 _DELETE_OVERHEAD = 1024
 #: A trial row must not fit into a gap that is too small for ordinary rows. The server does not compress this size.
 _TRIAL_BYTES = 1024
+#: Larger rows are not offered, because an offered row is sent and stored twice.
+_OFFER_BYTES = 1024
 
 
 def literal(group: str) -> str:
@@ -94,6 +96,8 @@ def statements(group: str, request: Read | Fetch, seconds: float) -> str:
         notify = "".join(f"NOTIFY coord_{channel:x};" for channel in request.notify)
         text += f"BEGIN;{_timeout('lock', seconds)}{notify}COMMIT;"
         timeout = _remaining_timeout(seconds)
+    if request.may_offer and len(request.body) <= _OFFER_BYTES:
+        text += offer(group, request.after, request.body)
     for write in writes:
         # Commit before reading. A large result for a frozen client would block the server while it holds the lock.
         text += f"{_BEGIN}{timeout}{write};COMMIT;"
@@ -122,6 +126,14 @@ def append(group: str, after: RowId, body: bytes, begins_epoch: bool) -> str:
         f"SELECT coord.append({group}, {after.position:d}, {after.wall:d}, {begins_epoch}, {_bytes(body)}) "
         f"{_WITH_WARNINGS}"
     )
+
+
+def offer(group: str, after: RowId, body: bytes) -> str:
+    """Return a transaction that offers a row if the group's lock is busy. Schemas before revision 3 ignore it.
+
+    It can wait only for a lock on the tables, which the function limits. A statement timeout would double its cost.
+    """
+    return f"{_BEGIN}SELECT FROM coord.save({group}, {-after.position:d}, {after.wall:d}, 0, {_bytes(body)}, 0, 0);END;"
 
 
 def trial_append(group: str, after: RowId) -> str:

@@ -63,11 +63,14 @@ def _check_server(database: Database) -> Iterator[Finding]:
             "coord's commits wait for that standby unless the setting is local. Otherwise, a failover can lose them.",
             "Add options=-c%20synchronous_commit%3Don to the URL, or change the role's setting.",
         )
-    is_outdated = database.login.is_outdated
+    revision = database.login.revision
+    found = "the schema coord is up to date"
+    if revision < schema.REVISION:
+        found = "the schema coord is from an older release, which is safe, but slower with many concurrent writes"
     yield warn_unless(
         "schema",
-        not is_outdated,
-        schema.OUTDATED if is_outdated else "the schema coord is up to date",
+        revision >= schema.SAFE_REVISION,
+        found if revision >= schema.SAFE_REVISION else schema.OUTDATED,
         "A starting process upgrades the schema only if its role owns it.",
         schema.UPGRADE,
     )

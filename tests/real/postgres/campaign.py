@@ -21,7 +21,7 @@ from real.postgres.campaign_harness import LARGE_VALUES, Deployment
 from real.postgres.campaign_scenarios import SCENARIOS, add_worker, recover
 from support.databases import Postgres
 
-HEAD = ("scenario", "faults", "holds", "writes", "lost by the database", "violations")
+HEAD = ("scenario", "faults", "holds", "writes", "shared commits", "lost by the database", "violations")
 #: A scenario with fewer holds or acknowledged writes has shown nothing.
 _HOLDS_MIN, _WRITES_MIN = 15, 40
 #: Seconds by which each worker's wall clock is ahead or behind.
@@ -42,11 +42,12 @@ def run(name, template, directory):
         recover(deployment)
         call_all(deployment.alive, "stop_load")
         final, *others = call_all(deployment.alive, "entries")
+        shared = len(deployment.shared_commits())
     assert all(other == final for other in others), "the workers' config maps differ"
     holds, (writes, lost) = check_locks(deployment), check_writes(deployment, final)
     assert deployment.faults and holds >= _HOLDS_MIN and writes >= _WRITES_MIN, f"only {holds} holds, {writes} writes"
     assert bool(lost) == bool(deployment.losses), f"{lost} writes were lost, so the scenario missed its purpose"
-    return deployment.faults, holds, writes, lost, "0" if deployment.split is None else "0 within each side"
+    return deployment.faults, holds, writes, shared, lost, "0" if deployment.split is None else "0 within each side"
 
 
 def main():
@@ -62,7 +63,7 @@ def main():
         template.ask("CHECKPOINT")
         template.stop()
         results = [pool.submit(runner.attempt, name, partial(run, name, template)) for name in names]
-        rows = [result.result() or ("", "", "", "", "FAILED") for result in results]
+        rows = [result.result() or ("", "", "", "", "", "FAILED") for result in results]
     print(table(HEAD, [(name, *map(str, row)) for name, row in zip(names, rows, strict=True)]))
     return runner.finish()
 

@@ -132,6 +132,10 @@ class Deployment(ExitStack):
         worker.link.pass_requests()
         return until(self.blocked_queries, "the server blocks on the frozen worker", interval=0.1)[0]
 
+    def shared_commits(self):
+        """Return the number of rows of each transaction that has appended several."""
+        return self.ask("SELECT count(*) FROM coord.log GROUP BY writer::text HAVING count(*) > 1")
+
     def blocked_queries(self):
         return self.ask("SELECT query FROM pg_stat_activity WHERE wait_event = 'ClientWrite'")
 

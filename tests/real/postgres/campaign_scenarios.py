@@ -236,19 +236,22 @@ def two_primaries(deployment):
     call_all(old, "start_load")
 
 
+#: Each commit takes 30 ms, so that the workers' appends often share one.
+_SlowPostgres = partial(Postgres, fsync="on", commit_delay=30_000, commit_siblings=0)
+
 #: By name: the scenario, and its server.
 SCENARIOS = {
-    "kills": (kills, Postgres),
+    "kills": (kills, _SlowPostgres),
     "freezes": (freezes, Postgres),
-    "cuts": (cuts, Postgres),
-    "crashes": (crashes, partial(Postgres, synchronous_commit="off", wal_writer_delay="10s")),
+    "cuts": (cuts, _SlowPostgres),
+    "crashes": (crashes, partial(_SlowPostgres, synchronous_commit="off", wal_writer_delay="10s")),
     "restarts": (restarts, Postgres),
     "full-disk": (full_disk, SmallDiskPostgres),
     "clock-steps": (clock_steps, SteppedPostgres),
-    "restore": (restore, Postgres),
+    "restore": (restore, _SlowPostgres),
     "restore-newcomer": (partial(restore, newcomer_first=True), Postgres),
-    "failover": (failover, Postgres),
-    "failover-newcomer": (partial(failover, newcomer_first=True), Postgres),
+    "failover": (failover, _SlowPostgres),
+    "failover-newcomer": (partial(failover, newcomer_first=True), _SlowPostgres),
     "two-primaries": (two_primaries, Postgres),
 }
 SCENARIOS |= {f"previous-{name}": SCENARIOS[name] for name in ("kills", "crashes", "restore", "failover-newcomer")}

@@ -27,6 +27,19 @@ MUTANTS = {
         "two holders",
         Edit(Database, "fail_over", "self._rewind(lost), False", "self._rewind(lost), True"),
     ),
+    "shared rows have the time of the first request": Mutant(
+        "grant_shares_the_sync_of_an_earlier_request",
+        "two holders",
+        Edit(Database, "append", "number, locked)", "number, arrival)"),
+    ),
+    "an append ignores that its offer was taken": Mutant(
+        "", "repeated row", Edit(Database, "append", "row.body == body and", "False and")
+    ),
+    "an offer is not checked against the log": Mutant(
+        "offer_follows_a_lost_row",
+        "foreign row",
+        Edit(Database, "offer", " and self._id_at(after.position) == after", ""),
+    ),
     "a new epoch has no gate": Mutant(
         "failover_loses_a_grant",
         "two holders",

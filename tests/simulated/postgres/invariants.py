@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from coord._backends.postgres.link import RowId
+from coord._backends.postgres.link import Row, RowId
 from coord._backends.postgres.state import LogState
 from coord._client.lock_request import LockRequest
 from coord._consensus.machine.records import KeyChange
@@ -42,6 +42,19 @@ class Invariants:
         self.key_expiries: dict[str, float] = {}
         self._applied: dict[bytes, tuple[RowId, int]] = {}
         self._states: dict[RowId, tuple[int, bytes]] = {}
+        self._rows: dict[bytes, RowId] = {}
+        #: The state machine ignores their commands, so only the random runs reject them.
+        self.repeated_rows: list[RowId] = []
+        database.on_row = self._appended
+
+    def _appended(self, row: Row, after: RowId) -> None:
+        """Check that an offer has no other effect than its request could have had by arriving late."""
+        database = self._database
+        require(not after.position or database.contains(after), "foreign row", (row.id, after))
+        first = self._rows.get(row.body)
+        if first not in (None, row.id) and database.contains(first):
+            self.repeated_rows.append(row.id)
+        self._rows[row.body] = row.id
 
     def granted(self, worker: Worker, request: LockRequest) -> None:
         self.holds[request] = worker

@@ -3,6 +3,7 @@
 import random
 from collections.abc import Callable
 from dataclasses import dataclass, replace
+from typing import NamedTuple
 
 from coord._backends.postgres.link import Fetch, Fetched, Page, Part, Read, Row, RowId, Save
 from coord._consensus.machine.cluster_clock import NANOSECONDS
@@ -11,12 +12,23 @@ from coord.testing.timeline import Timeline
 
 #: The Unix time at virtual time 0, which is the start of a minute.
 UNIX_START = 1_800_000_000
+#: The `lock_timeout` of an append, and the age at which a snapshot deletes an offer.
+_LOCK_SECONDS, _OFFER_SECONDS = 2.0, 60
+
+
+class Offer(NamedTuple):
+    #: The server's clock when the request arrived.
+    arrival: int
+    body: bytes
+    #: For the checkers: the last row that the writer had seen.
+    after: RowId
 
 
 @dataclass(frozen=True)
 class Tables:
     log: tuple[Row, ...] = ()
     snapshot: tuple[Part, ...] = ()
+    offers: tuple[Offer, ...] = ()
     #: For the checkers: every row that led to these tables, including those that were compacted.
     lineage: tuple[RowId, ...] = ()
 
@@ -33,6 +45,18 @@ class Database:
         #: The probability that storing a part of a snapshot fails.
         self.save_failures = 0.0
         self.has_schema = True
+        #: An append keeps the group's lock for this many seconds.
+        self.sync_seconds = 0.0
+        self.locked_until = 0.0
+        self.restarts = 0
+        #: For the checkers: called with each new row, and the last row that its writer had seen.
+        self.on_row: Callable[[Row, RowId], None] = lambda row, after: None
+        #: How many rows were appended from offers.
+        self.shared_rows = 0
+
+    def wall(self) -> int:
+        seconds = self.clock_offset + self.timeline.now * self.clock_rate
+        return UNIX_START * NANOSECONDS + int(seconds * 1e6) * 1000
 
     def contains(self, row: RowId) -> bool:
         """Return whether `row` is in the log, or has been compacted."""
@@ -40,8 +64,18 @@ class Database:
 
     # -- the functions of the schema
 
-    def append(self, after: RowId, body: bytes, begins_epoch: bool = False) -> int:
+    def offer(self, after: RowId, body: bytes) -> None:
+        if self.timeline.now < self.locked_until and self._id_at(after.position) == after:
+            self._commit(offers=(*self.tables.offers, Offer(self.wall(), body, after)))
+
+    def append(self, after: RowId, body: bytes, begins_epoch: bool = False, arrival: int | None = None) -> int:
+        """Append a row, once the lock is free. `arrival` is the server's clock when the request began to wait."""
         log = self.tables.log
+        locked = self.wall()
+        arrival = locked if arrival is None else arrival
+        for row in () if begins_epoch else log:
+            if row.body == body and row.id.position > after.position and row.id.wall >= arrival:
+                return row.id.position
         head = log[-1].id if log else RowId()
         if not log:
             is_allowed = begins_epoch and not after.position
@@ -51,11 +85,21 @@ class Database:
             is_allowed = self.is_intact and self._id_at(after.position) == after
         if not is_allowed:
             return 0
-        seconds = self.clock_offset + self.timeline.now * self.clock_rate
-        row = RowId(head.position + 1, UNIX_START * NANOSECONDS + int(seconds * 1e6) * 1000)
+        offers = () if begins_epoch else self.tables.offers
+        taken = sorted(offer for offer in offers if arrival <= offer.arrival <= locked)
+        batch = [Offer(arrival, body, after), *(offer for offer in taken if offer.body != body)]
+        rows = [Row(RowId(head.position + number, locked), one.body) for number, one in enumerate(batch, 1)]
         self.is_intact = True
-        self._commit(log=(*log, Row(row, body)), lineage=(*self.tables.lineage, row))
-        return row.position
+        self.locked_until = max(self.locked_until, self.timeline.now + self.sync_seconds)
+        self.shared_rows += len(rows) - 1
+        self._commit(
+            log=(*log, *rows),
+            offers=tuple(offer for offer in offers if offer not in taken),
+            lineage=(*self.tables.lineage, *(row.id for row in rows)),
+        )
+        for row, one in zip(rows, batch, strict=True):
+            self.on_row(row, one.after)
+        return head.position + 1
 
     def read(self, after: RowId, appended: int) -> Page:
         log = self.tables.log
@@ -72,12 +116,14 @@ class Database:
         stored = [other.number for other in snapshot if other.row.position == part.row.position]
         if self._id_at(part.row.position) != part.row or (not part.number and step.parts > len(stored)):
             return
+        offers = self.tables.offers
         if part.number not in stored:
             snapshot = (*snapshot, part)
         if not part.number:
             snapshot = tuple(other for other in snapshot if other.row.position >= part.row.position)
             log = tuple(row for row in log if row.id.position >= step.keep_from)
-        self._commit(log=log, snapshot=snapshot)
+            offers = tuple(offer for offer in offers if offer.arrival >= self.wall() - _OFFER_SECONDS * NANOSECONDS)
+        self._commit(log=log, snapshot=snapshot, offers=offers)
 
     def fetch(self, request: Fetch) -> Fetched:
         parts = [part for part in self.tables.snapshot if part.number == request.number]
@@ -100,6 +146,7 @@ class Database:
     def fail_over(self, lost: float = 0.0, down: float = 0.0, *, hidden: bool = False) -> None:
         """Restart without the commits of the last `lost` seconds. A pooler keeps connections open if `hidden`."""
         self.tables, self.is_intact, self.has_recovered = self._rewind(lost), False, True
+        self.restarts += 1
         if not hidden:
             self.is_up = False
             self.timeline.after(down, setattr, self, "is_up", True)
@@ -125,7 +172,8 @@ class Database:
         if table == "log":
             self.tables, self.is_intact = replace(self.tables, log=copy.log, lineage=copy.lineage), False
         else:
-            self.tables = replace(self.tables, snapshot=tuple(sorted({*self.tables.snapshot, *copy.snapshot})))
+            snapshot = tuple(sorted({*self.tables.snapshot, *copy.snapshot}))
+            self.tables = replace(self.tables, snapshot=snapshot, offers=(*self.tables.offers, *copy.offers))
 
     def _finish_restore(self) -> None:
         self.is_restoring = False
@@ -221,8 +269,25 @@ class MemoryLink:
         for link in database.links if request.notify else ():
             if link is not self and not link._channels.isdisjoint(request.notify):
                 link._transmit(link._notify, link._connection)
-        appended = database.append(request.after, request.body, request.begins_epoch) if request.body else 0
-        self._transmit(self._finish, connection, request, appended)
+        if not request.body:
+            self._transmit(self._finish, connection, request, 0)
+            return
+        if request.may_offer:
+            database.offer(request.after, request.body)
+        self._append(connection, request, database.wall(), database.restarts, self._timeline.now + _LOCK_SECONDS)
+
+    def _append(self, connection: int, request: Read, arrival: int, restarts: int, deadline: float) -> None:
+        """Wait for the group's lock. If that fails, the request's offer stays behind."""
+        database = self._database
+        if database.restarts != restarts or self._timeline.now >= deadline:
+            if connection == self._connection:
+                self.drop("the wait for the group's lock was cancelled")
+        elif self._timeline.now < database.locked_until:
+            due = min(database.locked_until, deadline)
+            self._timeline.at(due, self._append, connection, request, arrival, restarts, deadline)
+        else:
+            appended = database.append(request.after, request.body, request.begins_epoch, arrival)
+            self._transmit(self._finish, connection, request, appended)
 
     def _finish(self, connection: int, request: Read, appended: int) -> None:
         database = self._database

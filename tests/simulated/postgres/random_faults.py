@@ -48,6 +48,8 @@ class RandomRun:
         self._ttls = [rng.choice((6.0, 10.0, 20.0))] if self._loses_rows else [6.0, 10.0, 20.0]
         self._database.save_failures = rng.choice((0.0, 0.0, 0.2))
         self._database.clock_rate = rng.choice((0.99, 1.0, 1.01))
+        self._disk_rng = stream(seed, "disk")
+        self._database.sync_seconds = self._disk_rng.choice((0.0, 0.01, 0.1))
         self._is_calm = False
         self._requests: list[tuple[Worker, LockRequest]] = []
 
@@ -60,7 +62,10 @@ class RandomRun:
                     self._join()
                 group.run(2)
                 self._timeline.after(1, self._fault)
+                if self._database.sync_seconds:
+                    self._stall()
                 group.run(_FAULT_SECONDS)
+                require(not group.invariants.repeated_rows, "repeated row", group.invariants.repeated_rows)
                 self._recover()
             except Violation as violation:
                 raise Violation(f"{violation} (at {self._timeline.now:.3f} s)") from violation
@@ -124,6 +129,15 @@ class RandomRun:
             faults += [self._clock_step, self._clock_step]
         (self._scale_to_zero if self._rng.random() < 0.03 else self._rng.choice(faults))()
 
+    def _stall(self) -> None:
+        """Keep the group's lock busy, so that offers pile up. The longest stalls make the waiting appends time out."""
+        if self._is_calm:
+            return
+        seconds = self._disk_rng.choice((0.3, 1, 1.8, 3))
+        self._say(f"a commit takes {seconds} s")
+        self._database.locked_until = self._timeline.now + seconds
+        self._timeline.after(seconds + self._disk_rng.expovariate(0.25), self._stall)
+
     def _script(self) -> None:
         self._join(lifetime=self._rng.uniform(0.05, 2))
 
@@ -184,11 +198,13 @@ class RandomRun:
         group, database = self.group, self._database
         self._say("the faults end")
         self._is_calm, database.save_failures = True, 0.0
+        database.sync_seconds = 0.0
         for worker, request in self._requests:
             worker.release(request)
         for worker in group.alive:
             worker.link.delays = 0.0
         group.until(lambda: database.is_up and not database.is_restoring, 30, "the server")
+        group.run(max(0.0, database.locked_until - self._timeline.now))
         if self._rng.random() < 0.4:
             self._recover_with_scripts()
         last = group.start()

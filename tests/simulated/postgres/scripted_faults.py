@@ -157,6 +157,58 @@ def server_clock_creeps_forward(group: Group) -> None:
 
 
 @scenario
+def grant_shares_the_sync_of_an_earlier_request(group: Group) -> None:
+    """The lock's TTL must not count the time for which the earlier request has waited."""
+    holder, first, other = [group.start() for _ in range(3)]
+    group.run(2)
+    holder.freeze(1)
+    other.freeze(2)
+    group.run(0.1)
+    group.database.locked_until = group.timeline.now + 1.5
+    first.put("key")
+    group.run(0.85)
+    group.hold(holder, ttl=4, within=2)
+    holder.freeze(1000)
+    first.kill()
+    group.hold(other, within=12)
+
+
+@scenario
+def abandoned_offer_follows_a_later_write(group: Group) -> None:
+    """The server's clock steps back, so that the offer seems to be made while another append waits."""
+    writer, other = group.start(), group.start()
+    database = group.database
+    database.locked_until = group.timeline.now + 2.1
+    group.answer(writer.put("key"))
+    offer = database.tables.offers[0]
+    group.answer(writer.put("key"))
+    latest = writer.engine.machine.store.value("key")
+    database.clock_offset -= (database.wall() - offer.arrival) / 1e9 + 1.2
+    database.locked_until = group.timeline.now + 1.5
+    group.answer(other.put("other"))
+    require(offer.body in [row.body for row in database.tables.log], "scenario", "the offer was not appended")
+    require(other.engine.machine.store.value("key") == latest, "duplicated write", "the older value is back")
+
+
+@scenario
+def offer_follows_a_lost_row(group: Group) -> None:
+    """The writer has not noticed the failover, and another process has already begun the epoch."""
+    writer, other = group.start(), group.start()
+    group.run(2)
+    group.answer(writer.put("key"))
+    group.run(0.1)
+    writer.freeze(1000)
+    group.database.fail_over(lost=1, hidden=True)
+    group.answer(other.put("other"))
+    group.database.locked_until = group.timeline.now + 1
+    other.put("other")
+    group.run(0.1)
+    written = writer.put("key")
+    writer.thaw()
+    group.answer(written)
+
+
+@scenario
 def script_finds_a_dead_holder(group: Group) -> None:
     holder = group.start()
     group.hold(holder, delay=10)

@@ -51,13 +51,12 @@ def test_an_inline_call_needs_no_background_thread(client):
         assert config.delete("k", **LONG)
 
 
-def test_an_inline_read_receives_a_large_response(client, monkeypatch):
+def test_an_inline_read_receives_a_large_response(client):
     written = {f"big/{number}": os.urandom(60_000) for number in range(12)}
     for key, value in written.items():
         client.config[key] = value
-    monkeypatch.setattr(client._caller, "default_timeout", 2 * MAX_WAIT)
     with blocked_loop(client):
-        assert dict(client.config.items("big/")) == written
+        assert dict(client.config.items("big/", **LONG)) == written
 
 
 def test_an_inline_write_is_visible_despite_the_cache(three, client):

@@ -55,6 +55,8 @@ class Connection(Wakeups):
         self._appended = 0
         #: No other process has appended between its last two rows, so an offer would probably be wasted.
         self._is_sole_writer = True
+        #: The schema had the current revision at the login. Older ones would lock both tables, and ignore the offer.
+        self._takes_offers = False
         self._is_writing = self._is_closed = False
 
     # -- `Link`
@@ -95,6 +97,7 @@ class Connection(Wakeups):
         self._open, self.listens, self.has_recovered = login.dialed, login.listens, login.has_recovered
         self.refusal, self.server = None, f"{login.connection.info.host}:{login.connection.info.port}"
         self.is_schema_missing = False
+        self._takes_offers = login.revision >= schema.REVISION
         try:
             self._fd = duplicate(login.connection.pgconn.socket)
         except OSError as error:
@@ -105,7 +108,7 @@ class Connection(Wakeups):
     def send(self, request: Read | Fetch) -> None:
         assert self._open is not None, "not connected"
         # While the group's lock is stuck, each attempt would leave another offer behind.
-        if (self._is_sole_writer or self._has_lost_append) and isinstance(request, Read):
+        if (self._has_lost_append or self._is_sole_writer or not self._takes_offers) and isinstance(request, Read):
             request = request._replace(may_offer=False)
         self._request = request
         self.notified = False

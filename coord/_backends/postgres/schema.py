@@ -42,6 +42,8 @@ _ARRIVAL = "(date_part('epoch', statement_timestamp()) * 1e6)::bigint"
 _HAS_NO_STANDBY = "current_setting('synchronous_standby_names') = ''"
 #: Microseconds after which a snapshot deletes an offer. Deleting a recent one would block the append that takes it.
 _OFFER_AGE = 60_000_000
+#: Waiting for a table could deadlock with `pg_restore --single-transaction`, which locks them in the other order.
+_LOCK_TABLES = "LOCK coord.log, coord.snapshot IN ROW EXCLUSIVE MODE NOWAIT"
 #: Statistics that were collected while a table was small must not make the planner scan it. Each query then has only
 #: one possible plan, which need not be made again for every call.
 _PLANS = "SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan"
@@ -118,17 +120,23 @@ BEGIN
     IF begins_epoch THEN
         -- These offers were checked against a log that may have been replaced.
         DELETE FROM coord.snapshot s WHERE group_name = name AND s.position < 0;
-    ELSIF shares AND EXISTS (
-        SELECT FROM coord.snapshot s WHERE group_name = name AND s.position BETWEEN -locked AND -arrival)
-    THEN
-        -- Only the offers from this call's own wait, because older ones may have been abandoned.
-        WITH offers AS (
-            DELETE FROM coord.snapshot s WHERE group_name = name AND s.position BETWEEN -locked AND -arrival
-            RETURNING s.position, body)
-        INSERT INTO coord.log
-        SELECT own + row_number() OVER (ORDER BY o.position DESC), locked * 1000,
-            stamp, pg_current_xact_id()::xid, name, body
-        FROM offers o WHERE body <> data;
+    ELSIF shares THEN
+        BEGIN
+            {_LOCK_TABLES};
+        EXCEPTION WHEN lock_not_available THEN
+            RETURN own;
+        END;
+        -- Only the offers from this call's own wait are taken, because older ones may have been abandoned. So may
+        -- later ones, if the clock was set back. They are discarded before the clock reaches them again.
+        IF EXISTS (SELECT FROM coord.snapshot s WHERE group_name = name AND s.position <= -arrival) THEN
+            WITH offers AS (
+                DELETE FROM coord.snapshot s WHERE group_name = name AND s.position <= -arrival
+                RETURNING s.position, body)
+            INSERT INTO coord.log
+            SELECT own + row_number() OVER (ORDER BY o.position DESC), locked * 1000,
+                stamp, pg_current_xact_id()::xid, name, body
+            FROM offers o WHERE o.position >= -locked AND body <> data;
+        END IF;
     END IF;
     RETURN own;
 END $$;
@@ -175,6 +183,11 @@ BEGIN
         IF {_HAS_NO_STANDBY}
             AND NOT pg_try_advisory_xact_lock_shared(1668247410, hashtext(name))
         THEN
+            BEGIN
+                {_LOCK_TABLES};
+            EXCEPTION WHEN lock_not_available THEN
+                RETURN;
+            END;
             PERFORM FROM coord.log l WHERE group_name = name AND l.position = -taken AND wall = taken_wall;
             IF FOUND THEN
                 -- No process acts on an offer, so it needs no sync.

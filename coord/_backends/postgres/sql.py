@@ -131,7 +131,7 @@ def append(group: str, after: RowId, body: bytes, begins_epoch: bool) -> str:
 def offer(group: str, after: RowId, body: bytes) -> str:
     """Return a transaction that offers a row if the group's lock is busy. Schemas before revision 3 ignore it.
 
-    It can wait only for a lock on the tables, which the function limits. A statement timeout would double its cost.
+    It waits for no lock, so it needs no statement timeout, which would double its cost.
     """
     return f"{_BEGIN}SELECT FROM coord.save({group}, {-after.position:d}, {after.wall:d}, 0, {_bytes(body)}, 0, 0);END;"
 

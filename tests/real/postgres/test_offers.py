@@ -4,6 +4,7 @@ import lzma
 import secrets
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
+from unittest.mock import Mock
 
 import psycopg
 import pytest
@@ -25,6 +26,8 @@ from support.waiting import LONG_WAIT, MAX_WAIT, until
 WAITING = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'advisory' ORDER BY query_start"
 #: Otherwise, a waiting append would give up after 2 s, which a test on a busy machine may need to arrange the others.
 NO_LOCK_TIMEOUT = "ALTER FUNCTION coord.append RESET lock_timeout"
+#: In the unit of an offer's position.
+HOUR = 3600 * 10**6
 
 
 @contextmanager
@@ -116,12 +119,39 @@ def test_an_abandoned_offer_is_not_taken_by_a_later_append(log):
     assert log.commits() == [[b"later"]]
 
 
+def test_an_offer_from_before_a_step_of_the_clock_is_discarded(postgres, log):
+    """Otherwise, an append would take it when the clock reaches its time again."""
+    with log.locked():
+        log.abandon(b"abandoned")
+    postgres.ask(f"UPDATE coord.snapshot SET position = position - {HOUR} WHERE body = 'abandoned'", "one")
+    log.request(Read(log.first, body=b"later"))
+    assert log.commits() == [[b"later"]]
+    assert log.offers() == []
+
+
+def test_appends_do_not_wait_for_a_lock_on_the_snapshots(url, log):
+    """`pg_restore --clean --single-transaction` locks that table and then the log, so waiting would deadlock."""
+    with psycopg.connect(url) as restore:
+        restore.execute("LOCK coord.snapshot")
+        with log.locked():
+            futures = [log.queue(body) for body in (b"a", b"b")]
+        assert [future.result(MAX_WAIT).appended for future in futures] == [2, 3]
+    assert log.commits() == [[b"a"], [b"b"]]
+
+
+def test_an_offer_does_not_delay_the_statement_timeout(url, group, log):
+    message = sql.statements(sql.literal(group), Read(log.first, body=b"a", may_offer=True), 0.05)
+    with log.locked(), psycopg.connect(url) as blocker, psycopg.connect(url, autocommit=True) as connection:
+        blocker.execute("LOCK coord.log")
+        with pytest.raises(psycopg.errors.QueryCanceled):
+            connection.execute(message)
+
+
 def test_a_snapshot_deletes_only_old_offers(postgres, log):
     with log.locked():
         log.abandon(b"old")
         log.abandon(b"recent")
-    hour = 3600 * 10**6
-    for body, shift in ("old", hour), ("recent", -hour):
+    for body, shift in ("old", HOUR), ("recent", -HOUR):
         postgres.ask(f"UPDATE coord.snapshot SET position = position + {shift} WHERE body = '{body}'", "one")
     log.request(Read(log.first, save=Save(Part(log.first, 0, b"header"), 0, 0)))
     assert log.offers() == [b"recent"]
@@ -196,12 +226,28 @@ def test_shared_writes_survive_a_crash(deploy, is_older):
     assert check_writes(deployment, final) == (len(keys), 0)
 
 
-def test_a_role_that_may_not_upgrade_revision_2_works_without_a_warning(postgres, group, connect, caplog):
+def with_revision_2(postgres):
+    """Create a database whose schema the role may not upgrade. Return its name and URL."""
     name = f"d{secrets.token_hex(4)}"
-    url = f"postgresql://app@127.0.0.1:{postgres.port}/{name}"
     postgres.ask(f"CREATE DATABASE {name}")
     postgres.ask("ALTER DEFAULT PRIVILEGES REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC", name)
     postgres.ask(lzma.decompress((STORED / "schema-v11.sql.xz").read_bytes()).decode(), name)
+    return name, f"postgresql://app@127.0.0.1:{postgres.port}/{name}"
+
+
+def test_no_offer_is_sent_to_revision_2(postgres, connect, monkeypatch):
+    """It would lock both tables for nothing, and could deadlock with a restore."""
+    name, url = with_revision_2(postgres)
+    monkeypatch.setattr(sql, "offer", spy := Mock(wraps=sql.offer))
+    for is_upgraded in False, True:
+        for client in [connect(url), connect(url)] * 3:
+            client.config.put("k", 1, timeout=MAX_WAIT)
+        assert spy.called == is_upgraded
+        postgres.ask(schema.install(), name)
+
+
+def test_a_role_that_may_not_upgrade_revision_2_works_without_a_warning(postgres, group, connect, caplog):
+    name, url = with_revision_2(postgres)
     here = connect(url)
     for revision, found in (2, "slower"), (schema.REVISION, "up to date"):
         assert postgres.ask(schema.FIND_REVISION, name) == [revision]

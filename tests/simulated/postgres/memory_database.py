@@ -94,7 +94,7 @@ class Database:
         self.shared_rows += len(rows) - 1
         self._commit(
             log=(*log, *rows),
-            offers=tuple(offer for offer in offers if offer not in taken),
+            offers=tuple(offer for offer in offers if offer.arrival < arrival),
             lineage=(*self.tables.lineage, *(row.id for row in rows)),
         )
         for row, one in zip(rows, batch, strict=True):

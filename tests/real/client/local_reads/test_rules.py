@@ -5,6 +5,7 @@ docs/internals/design.md.
 """
 
 import asyncio
+import math
 import os
 import subprocess
 import sys
@@ -264,15 +265,34 @@ def test_a_scan_is_not_remembered_and_evicts_nothing(site, monkeypatch):
 )
 def test_memory_is_bounded_on_both_sides(site, monkeypatch, module, limit, value):
     monkeypatch.setattr(module, limit, value)
+    monkeypatch.setattr(local_reads, "_FULL_SECONDS", 0.0)
     for key in (f"orders/{number}" for number in range(25)):
         site.writer.config[key] = "x" * 10_000
         site.remember(key)
         assert len(site.memory.answers) <= 10 and len(site.member.service.notices._by_key) <= 10
 
 
+@pytest.mark.parametrize(("limit", "value"), [("SUBJECTS_MAX", 50), ("BYTES_MAX", 50 * 309)], ids=["keys", "bytes"])
+def test_only_the_keys_beyond_the_limit_query_the_member(site, monkeypatch, limit, value):
+    monkeypatch.setattr(local_reads, limit, value)
+    monkeypatch.setattr(local_reads, "_FULL_SECONDS", math.inf, raising=False)
+    keys = [f"orders/{number}" for number in range(10, 70)]
+    site.remember(keys[0])
+
+    def queries_of_a_round():
+        return sum(not site.is_local(partial(site.reader.config.get, key)) for key in keys)
+
+    until(lambda: queries_of_a_round() == 10, "a full memory")
+    assert [queries_of_a_round() for _ in range(3)] == [10, 10, 10]
+    for key in keys[0], keys[-1]:
+        site.writer.config[key] = 1
+        assert site.reader.config[key] == 1
+
+
 @pytest.mark.parametrize("method", ["get", "items"])
 def test_the_names_of_empty_answers_count_as_bytes(site, monkeypatch, method):
     monkeypatch.setattr(local_reads, "BYTES_MAX", 4000)
+    monkeypatch.setattr(local_reads, "_FULL_SECONDS", 0.0)
     for number in range(12):
         read = partial(getattr(site.reader.config, method), f"{number:0500}")
         until(partial(site.is_local, read), "a local read")

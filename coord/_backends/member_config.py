@@ -11,7 +11,7 @@ from typing import Literal
 import coord.peer_list as peer_list
 from coord._backends.dns_seeds import DnsSeeds, parse_dns
 from coord._concurrency.dns import Lookup
-from coord._consensus.advice import Deployment, deployment_of
+from coord._consensus.advice import Deployment, deployment_of, how_to_get_keys
 from coord._consensus.raft.membership import is_long, is_name, membership_of
 from coord._consensus.raft.membership_changes import fits
 from coord._consensus.security.keys import Keys, check_keys
@@ -48,7 +48,8 @@ _HOST_NAME_MAX, _SUFFIX_BYTES = 54, 4
 
 TWO_HOSTS_RISK = "Two hosts are worse than one: a majority needs both, so stopping either host stops the other too."
 TWO_HOSTS_REMEDY = (
-    "Run `coord node` as a witness on a third machine, or store the group in PostgreSQL. See docs/guides/daemon.md."
+    "Run `coord node` as a witness on a third machine, or store the group in PostgreSQL. `coord move` takes the data "
+    "there. See docs/guides/daemon.md."
 )
 
 
@@ -178,6 +179,15 @@ def _how_to_match_peers(name: str, data_dir: str | None) -> str:
     )
 
 
+def has_group_data(data_dir: str | None) -> bool:
+    """Return whether the directory's member has been part of a group. One that cannot be read may have been."""
+    try:
+        stored = None if data_dir is None else read_identity(OsFiles(), data_dir)
+    except OSError, DamagedIdentity, IdentityError:
+        return True
+    return stored is not None and stored.group_number != 0
+
+
 def _suggested_bind(dialled: str) -> str:
     # A host's own name may resolve to a loopback address there: 127.0.1.1 on Debian.
     address = parse_peer(dialled)
@@ -290,8 +300,7 @@ def _check_dns_addresses(config: MemberConfig, dns: DnsSeeds) -> None:
     elif config.keys is None and not config.insecure:
         raise ConfigurationError(
             f"seeds={str(dns)!r} needs keys. The member would listen on port {dns.port} of every interface, and any "
-            "process that can connect could write. Create a key with coord keygen and pass it as keys=, bind to a "
-            "loopback address, or pass insecure=True if the network is private."
+            f"process that can connect could write. {how_to_get_keys(has_data=has_group_data(config.data_dir))}"
         )
 
 
@@ -407,16 +416,15 @@ def _check_dialled(name: str, bind: str, dialled: str) -> None:
         )
 
 
-def check_exposure(bind: str | None, allowed: bool) -> bool:
-    """Return whether other machines may reach the member. Raise ConfigurationError if that is not `allowed`.
+def check_exposure(config: MemberConfig) -> bool:
+    """Return whether other machines can connect without a key. Raise ConfigurationError if that is not allowed.
 
     A host name counts even if it resolves to a loopback address today, because that can change.
     """
-    exposed = bind is not None and not is_local(bind)
-    if exposed and not allowed:
+    exposed = config.keys is None and config.bind is not None and not is_local(config.bind)
+    if exposed and not config.insecure:
         raise ConfigurationError(
-            f"bind={bind!r} may be reachable from other machines, and there are no keys, so anyone who can connect "
-            "could write. Create keys with coord keygen, bind to 127.0.0.1 or ipc://, or pass insecure=True if the "
-            "network is private."
+            f"bind={config.bind!r} may be reachable from other machines, and there are no keys, so anyone who can "
+            f"connect could write. {how_to_get_keys(has_data=has_group_data(config.data_dir))}"
         )
     return exposed

@@ -211,7 +211,8 @@ def warn_about_container(name: str, directory: str) -> None:
         return
     _log.warning(
         "%s: this container runs a group of its own %s. Other replicas do not share its locks or leader, so every job "
-        "runs once per replica. %s For a single replica, %s.",
+        "runs once per replica. %s For a single replica, %s. A new database, group or volume starts empty, so first "
+        "back up any data that you need with `coord snapshot save`.",
         *(name, state, _REPLICAS, remedy),
     )
 

@@ -99,8 +99,8 @@ class Settings:
         if self.allowed and not (self.key or self.secret):
             raise ConfigurationError(
                 f"{'The key' if 'allowed' in self.sources else '--key'} is missing. A process with a list of allowed "
-                f"keys ({self.sources.get('allowed', '--allowed')}) needs its own key. Create one with coord keygen, "
-                "and set COORD_KEY or COORD_SECRET."
+                f"keys ({self.sources.get('allowed', '--allowed')}) needs its own key. Set COORD_KEY to its key file, "
+                "or COORD_SECRET to its secret. See docs/advanced/permissions.md."
             )
 
     def load_keys(self) -> Keys | None:

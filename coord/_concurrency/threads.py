@@ -38,7 +38,8 @@ SIGNAL_CHECK_SECONDS = 1.0 if SIGNALS_END_WAITS else 0.2
 #: The same for other threads. On Windows, a timeout of more than 49 days raises OverflowError.
 _SLICE_SECONDS = 1e6
 THREAD_LIMIT_REMEDY = (
-    "Raise the thread limit of this process or its user (ulimit -u, or the container's pids.max), or run fewer threads."
+    "Raise the thread limit of this process or its user (ulimit -u, or the container's pids.max), free up memory, "
+    "or run fewer threads."
 )
 
 

@@ -35,7 +35,8 @@ HOW_TO_RECOVER = (
     "all hosts, but keep this data directory. Run `coord recover --force-new-cluster -d DIR` here, and start the "
     f"application here. On each other host, move the data directory away, start the application with {_JOIN}, and run "
     "`coord member add NAME ADDRESS` here. If several hosts have data, or the stop would delete this directory, follow "
-    "docs/operations/recovery.md instead, which also explains how to restore the backup."
+    "docs/operations/recovery.md instead, which also explains how to restore the backup. A recovery loses the writes "
+    "that this member has not received."
 )
 _REPLACE = {
     Deployment.SINGLE: (
@@ -44,7 +45,8 @@ _REPLACE = {
     Deployment.PAIR: (
         "A group of two cannot replace a member. Stop the application on both hosts. On the intact host, run "
         "`coord recover --force-new-cluster -d DIR`, start the application, and run `coord member add {name} ADDRESS`. "
-        f"Then move the data directory of {{name}} away, and start it with {_JOIN}."
+        f"Then move the data directory of {{name}} away, and start it with {_JOIN}. Writes that the intact host has "
+        "not received are lost."
     ),
     Deployment.FIXED: (
         f"{_EMPTY} Run `coord member replace {{name}} ADDRESS` on a healthy host, and then start {{name}} with {_JOIN}."
@@ -75,6 +77,31 @@ def how_to_replace_data(deployment: Deployment, name: str = "NAME") -> str:
     return _REPLACE[deployment].format(name=name)
 
 
+def how_to_start_replacement(name: str) -> str:
+    """Return the sentences that follow `coord member replace`."""
+    return (
+        f"Next, start {name} with an empty data directory and {_JOIN}, unless you have done so. The group tolerates "
+        f"one failure fewer until `coord status` shows {name} as a healthy voter."
+    )
+
+
+def how_to_get_keys(*, has_data: bool) -> str:
+    """Return the remedy for a member that would listen on the network without keys."""
+    restore = (
+        "If the group has a secret, set COORD_SECRET to it, or COORD_KEY to its key file, as on the other hosts. "
+        "coord.open and coord.Node take the argument `keys` instead."
+    )
+    if has_data:
+        return (
+            f"{restore} This member already belongs to a group, whose other members would reject a different key. If "
+            "the group has never had keys, see docs/operations/security.md."
+        )
+    return (
+        f"{restore} For a new group, create a key with coord keygen, bind to 127.0.0.1 or ipc://, or pass "
+        "insecure=True if the network is private."
+    )
+
+
 def how_to_rescue_data(deployment: Deployment, name: str) -> str:
     """Return the sentences that explain how to repair member `name`, which still runs but could not restart."""
     backup = "Take a backup now with `coord snapshot save FILE -d DIR`"
@@ -95,12 +122,10 @@ def how_to_add(name: str, member: str, *, is_elastic: bool) -> str:
 
 def how_to_change_group(*, is_elastic: bool) -> str:
     """Return a clause that explains how a stopped member leaves its group for another group of the same name."""
+    leave = "move its data directory away (the other group does not get that data)"
     if is_elastic:
-        return f"move its data directory away, and start it with {_JOIN}"
-    return (
-        f"move its data directory away, start it with {_JOIN}, and run `coord member add` on a host of the group that "
-        "it should join"
-    )
+        return f"{leave}, and start it with {_JOIN}"
+    return f"{leave}, start it with {_JOIN}, and run `coord member add` on a host of the group that it should join"
 
 
 def how_to_get_odd_voters(count: int, *, is_elastic: bool) -> str:

@@ -152,7 +152,8 @@ def overridden_endpoints(source: str) -> Mistake:
     """Describe a variable or file whose data directory has replaced the application's endpoints."""
     return Mistake(
         f"endpoints= has no effect, because {source} sets a data directory, which takes precedence.",
-        "Remove that setting, or put the address in COORD_ENDPOINTS.",
+        "Remove that setting, or put the address in COORD_ENDPOINTS. The directory's data stays behind, unless you "
+        "first run `coord move`.",
     )
 
 

@@ -10,9 +10,9 @@ import re
 import shlex
 
 _FILES: dict[int | None, str] = {
-    errno.ENOSPC: "Free up space on that file system.",
-    errno.EDQUOT: "Free up space on that file system, or raise the user's disk quota.",
-    errno.EROFS: "Mount that file system read-write.",
+    errno.ENOSPC: "Free up space or inodes on that file system (see df -h and df -i).",
+    errno.EDQUOT: "Free up space or inodes on that file system, or raise the user's quota of either.",
+    errno.EROFS: "Mount that file system read-write, unless the kernel's log shows a disk error as the cause.",
     errno.EACCES: "Give this user access to that path and its parent directories, or run as a user who has access.",
     errno.EMFILE: (
         "Fix any leak of file descriptors, or raise the open file limit (ulimit -n, or LimitNOFILE in a systemd unit)."
@@ -20,7 +20,7 @@ _FILES: dict[int | None, str] = {
     errno.ENFILE: "Close files on this machine, or raise its limit on open files (fs.file-max on Linux).",
     errno.EFBIG: "Raise the file size limit (ulimit -f, or LimitFSIZE in a systemd unit).",
     errno.EIO: "Check the kernel's log for disk errors, and repair or replace the disk.",
-    errno.ENOENT: "Correct the path, or create or restore the missing file or directory.",
+    errno.ENOENT: "Correct the path, or restore the missing file or directory. Create it only if it has never existed.",
     errno.ENOTDIR: "Correct the path, which leads through a file.",
 }
 
@@ -48,7 +48,7 @@ _FIND_BLOCKER = "Check pg_stat_activity for a session that holds a lock or waits
 _SQLSTATES = {
     "25006": MAKE_WRITABLE,  # read_only_sql_transaction
     "42501": GRANT_SCHEMA,  # insufficient_privilege
-    "53100": "Free up space on the database server's disk.",  # disk_full
+    "53100": "Free up space or inodes on the database server's disk.",  # disk_full
     "55P03": _FIND_BLOCKER,  # lock_not_available
     "57014": _FIND_BLOCKER,  # query_canceled
 }

@@ -20,7 +20,7 @@ def os_error(number):
 
 @pytest.mark.parametrize(
     ("number", "remedy"),
-    [(errno.ENOSPC, "Free up space"), (errno.EROFS, "read-write"), (errno.EMFILE, "ulimit -n"), (errno.EIO, "disk")],
+    [(errno.ENOSPC, "space or inodes"), (errno.EROFS, "read-write"), (errno.EMFILE, "ulimit -n"), (errno.EIO, "disk")],
 )
 def test_each_errno_has_only_its_own_remedy(number, remedy):
     message = str(unwritable(os_error(number)))

@@ -56,5 +56,6 @@ def _read(pair: kv.Pair) -> tuple[int, str]:
         if type(found["epoch"]) is int and 0 < found["epoch"] <= EPOCH_MAX:
             return found["epoch"], str(found["cluster"])
     raise IdentityError(
-        f"The etcd key {pair.key!r} does not hold a valid coord epoch. Restore its value, or use another group."
+        f"The etcd key {pair.key!r} does not hold a valid coord epoch. Restore its value. To start an empty group "
+        "instead, use another group name."
     )

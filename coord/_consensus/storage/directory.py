@@ -312,7 +312,7 @@ def make(files: Files, path: str) -> None:
     except (FileExistsError, NotADirectoryError) as error:
         raise ConfigurationError(
             f"Cannot create data_dir {path!r} because a file is in the way ({error}). Nothing was changed. "
-            "Remove the file or use another data_dir."
+            "Correct the path, or move that file away."
         ) from error
     except OSError as error:
         reraise_interrupt(error)
@@ -366,7 +366,7 @@ def take_lock(files: Files, path: str) -> int:
         if error.errno in (errno.ENOLCK, errno.EOPNOTSUPP, errno.ENOSYS):
             raise ConfigurationError(
                 f"data_dir {path!r} is on a file system without file locks ({error}), so two processes could corrupt "
-                "it without noticing. Use a data_dir on a local file system."
+                "it without noticing. Move the directory, with any data, to a local file system."
             ) from error
         raise _not_usable(path, error) from error
 
@@ -388,19 +388,21 @@ def check_identity(path: str, found: StoredIdentity, group: str, name: str, fing
     if found.group != group:
         raise IdentityError(
             f"data_dir {path!r} belongs to group {found.group!r}, not {group!r}. Nothing was changed. "
-            "Use a separate data_dir for each group."
+            f"A group cannot be renamed. To keep its data, set COORD_GROUP (group=) to {found.group!r}. With another "
+            "data_dir, a new group starts empty, without the config map and the job records."
         )
     if found.name != name:
         raise IdentityError(
             f"data_dir {path!r} belongs to member {found.name!r}, not {name!r}. Nothing was changed. "
-            "Start the member under its original name, or use a separate data_dir."
+            f"To keep its data, start the member under its original name, {found.name!r}. With another data_dir, a new "
+            "member starts empty."
         )
     if not found.group_number and found.fingerprint != fingerprint:
         # Once the group exists, its log defines the membership, and `peers` only supplies addresses.
         raise IdentityError(
             f"data_dir {path!r} was formatted for a group {group!r} with different initial members or addresses. "
             "Nothing was changed. Pass the same `peers` or `seeds` as at the first start, or empty the directory if "
-            "you intend to create a new group."
+            "you intend to create a new, empty group."
         )
 
 

@@ -6,6 +6,8 @@ from functools import partial, update_wrapper, wraps
 from inspect import isfunction, signature
 from typing import Any, NoReturn, cast
 
+from coord.errors import shown_as_base
+
 _CREATE = 'Create one with `here = coord.from_env(data_dir="data")`'
 #: Names from other libraries, and from the handles of a coordinator.
 _SPELLINGS = {
@@ -83,6 +85,7 @@ def decorated_function(name: object, arguments: tuple[Any, ...], keywords: dict[
     )
 
 
+@shown_as_base
 class _UnsupportedError(AttributeError, TypeError):
     """`hasattr` expects an AttributeError, and Python raises TypeError for an unsupported statement."""
 

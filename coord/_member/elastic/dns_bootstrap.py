@@ -101,8 +101,8 @@ class DnsBootstrap(Bootstrap):
             return f"{count} processes listed in DNS have the name {name!r}. Give each process a unique name"
         if len(processes) < expect:
             return (
-                f"DNS lists {len(processes)} of the {expect} expected hosts. Start more hosts, or lower the expect "
-                "setting"
+                f"DNS lists {len(processes)} of the {expect} expected hosts. Start more hosts. To start an empty "
+                "group with fewer hosts, lower the expect setting"
             )
         settle = _SETTLE * replica.options.election_timeout[1]
         if seed_list.unchanged_for() < settle:

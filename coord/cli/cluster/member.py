@@ -5,6 +5,7 @@ import argparse
 from coord.cli.flags import add_node_arguments, add_timeout, seconds
 from coord.cli.output import report
 from coord.cli.subparsers import Subparsers
+lazy from coord._consensus.advice import how_to_start_replacement
 lazy from coord.cli.cluster.ok_to_stop import ok_to_stop
 lazy from coord.cli.connection.selection import selected
 
@@ -82,4 +83,7 @@ def member(args: argparse.Namespace) -> int:
             learner=getattr(args, "learner", False),
             force=getattr(args, "force", False),
         )
-    return report(args, {"change": args.change, "name": args.name}, [f"{args.change} {args.name}: done"])
+    lines = [f"{args.change} {args.name}: done"]
+    if args.change == "replace":
+        lines.append(how_to_start_replacement(args.name))
+    return report(args, {"change": args.change, "name": args.name}, lines)

@@ -22,8 +22,8 @@ import msgpack
 
 from coord._backends.control.errors import CommandError
 from coord._backends.dns_seeds import DnsSeeds
-from coord._backends.member_config import ALONE, TWO_HOSTS_REMEDY, TWO_HOSTS_RISK, generate_name
-from coord._consensus.advice import how_to_get_odd_voters
+from coord._backends.member_config import ALONE, TWO_HOSTS_REMEDY, TWO_HOSTS_RISK, generate_name, has_group_data
+from coord._consensus.advice import how_to_get_keys, how_to_get_odd_voters
 from coord._consensus.machine.quotas import JOB_QUOTA_FACTOR
 from coord._consensus.raft.quorum import majority
 from coord._consensus.security.keys import Keys, check_keys
@@ -36,7 +36,7 @@ from coord._host.processes import can_inspect_processes
 from coord._member.conflict_file import read_conflict
 from coord._platform.sockets import bind_exclusively
 from coord._platform.users import current_user, other_owner
-from coord._text.remedies import for_os_error
+from coord._text.remedies import for_os_error, sentences
 from coord._version import __version__
 from coord.cli.connection.takeover import is_shared
 from coord.cli.diagnostics.delay_options import options_for_delay
@@ -47,6 +47,7 @@ from coord.cli.diagnostics.measure import (
     descriptors_of,
     environment_of,
     file_system_of,
+    free_inodes,
     has_loaded,
     listens,
     sync_times,
@@ -69,6 +70,10 @@ from coord.transports.descriptor_limit import descriptor_limit
 from coord.transports.ipc import is_listening
 
 PASSED, WARNING, ERROR = "ok", "warning", "wrong"
+#: The mark of a check that could not run, for a reason that needs no action. It does not affect the verdict.
+SKIPPED = "skipped"
+#: Free inodes that a member needs to start, and that leave room for other programs' files.
+_INODES_MIN, _INODES_AMPLE = 16, 1000
 #: File descriptors needed by the member and the rest of its process, in addition to one per client.
 DESCRIPTORS = 100
 #: A finding names at most this many files.
@@ -188,7 +193,7 @@ def check_directory(setup: MemberSetup) -> Finding:
             ERROR,
             f"{path}: the identity file is damaged: {error}",
             why,
-            "Treat this as a lost disk. See docs/operations/recovery.md.",
+            "Restore the file if you can. If not, treat this as a lost disk. See docs/operations/recovery.md.",
         )
     if identity is None:
         return Finding("directory", PASSED, f"{path} contains no member data yet", why)
@@ -202,7 +207,8 @@ def check_directory(setup: MemberSetup) -> Finding:
             ERROR,
             f"{whose}, not {setup.name or identity.name!r} of {setup.group!r}",
             "A member refuses to start with another member's data.",
-            "Give each member its own directory, or correct --name and --group.",
+            f"To keep this data, use the name {identity.name!r} and the group {identity.group!r} (--name and --group, "
+            "or COORD_NAME and COORD_GROUP). With another directory, the member starts empty.",
         )
     if unusable:  # they may be an operator's files, such as a backup
         return _wrong_permissions(path, unusable, WARNING)
@@ -292,10 +298,11 @@ def existing_parent(path: str) -> str:
 
 
 def check_free_space(setup: MemberSetup) -> Finding:
-    """Check the free disk space."""
+    """Check the free space and inodes. A lack of either causes the same error, ENOSPC."""
     why = "A member with a full disk cannot acknowledge writes or lead until space is freed."
     try:
         free = shutil.disk_usage(existing_parent(setup.data_dir)).free
+        inodes = free_inodes(existing_parent(setup.data_dir))
     except OSError as error:
         return Finding("room", ERROR, f"the free space is unknown: {error}", why, for_os_error(error))
     options = setup.options
@@ -304,16 +311,20 @@ def check_free_space(setup: MemberSetup) -> Finding:
     least = 3 * options.wal_segment_bytes
     most = least + 2 * (1 + JOB_QUOTA_FACTOR) * options.max_state_bytes
     found = f"{mib(free)} free; the log and snapshots take up to {mib(most)}"
-    if free >= most:
-        return Finding("room", PASSED, found, why)
-    if free >= least:
-        return Finding("room", WARNING, found, why, "Free up space, or lower max_state_bytes.")
-    return Finding("room", ERROR, found, why, "Free up space.")
+    fix = "" if free >= most else "Free up space, or lower max_state_bytes." if free >= least else "Free up space."
+    is_full = free < least
+    if inodes is not None:
+        found += f"; {inodes} inodes free"
+        is_full |= inodes < _INODES_MIN
+        if inodes < _INODES_AMPLE:
+            fix = sentences(fix, "Free up inodes, by deleting unneeded files outside the data directory (see df -i).")
+    return Finding("room", ERROR if is_full else WARNING if fix else PASSED, found, why, fix)
 
 
 _VOLATILE = ("tmpfs", "ramfs", "rootfs")
 _LAYERS = ("overlay", "aufs")
 _REMOTE = re.compile(r"nfs|cifs|smb|9p$|ceph|gluster|lustre|fuse\.(sshfs|s3fs|gcsfuse|rclone)")
+_TAKE_DATA = "Copy any data there while the member is stopped, or the member starts empty."
 
 
 def check_file_system(setup: MemberSetup, mounts: Sequence[str] | None = None) -> Finding | None:
@@ -332,7 +343,7 @@ def check_file_system(setup: MemberSetup, mounts: Sequence[str] | None = None) -
             ERROR,
             f"{found}, an in-memory file system",
             "A reboot erases the member's data. A single member then loses everything, and a larger group rejects it.",
-            "Put --data-dir on a disk.",
+            f"Put --data-dir on a disk. {_TAKE_DATA}",
         )
     if _REMOTE.match(kind):
         return Finding(
@@ -340,7 +351,7 @@ def check_file_system(setup: MemberSetup, mounts: Sequence[str] | None = None) -
             ERROR,
             f"{found}, a network file system",
             "File locks may be unreliable on a network file system, and a network outage stalls the member.",
-            "Put --data-dir on a local disk.",
+            f"Put --data-dir on a local disk. {_TAKE_DATA}",
         )
     if kind in _LAYERS:
         return Finding(
@@ -348,7 +359,7 @@ def check_file_system(setup: MemberSetup, mounts: Sequence[str] | None = None) -
             WARNING,
             f"{found}, the container's writable layer",
             "The member's data is lost when the container is removed.",
-            "Mount a volume at this path.",
+            f"Mount a volume at this path. {_TAKE_DATA}",
         )
     return Finding("file system", PASSED, found, "The file system must survive a reboot and support file locks.")
 
@@ -420,6 +431,8 @@ def check_timeouts(setup: MemberSetup, disk: float, lag: float, round_trip: floa
     if shortest >= 10 * answer:
         is_measured = disk > 0 and setup.control_error is None
         fix = "The disk or the member could not be measured. Fix that problem, and run this command again."
+        if is_measured and setup.voters > 1 and not round_trip:
+            return Finding("timeouts", SKIPPED, found, why)
         return warn_unless("timeouts", is_measured, found, why, fix)
     fix = "Find the cause of the delay."
     if options := options_for_delay(setup.options, answer):
@@ -546,13 +559,12 @@ def check_members(setup: MemberSetup, answers: Mapping[str, ProbeResult]) -> Fin
             WARNING,
             "the connections to the other members cannot be checked without a key, because the group is encrypted",
             why,
-            "Pass --key, and --allowed if the group uses a key list.",
+            "Set COORD_SECRET or pass --key, and pass --allowed if the group uses a key list.",
         )
     fix = "Start the members, and fix any health problem. Then check routes, firewalls, keys and the group name."
     if not trips and not setup.is_running:
-        return Finding(
-            "members", WARNING, f"no member is responding, which is normal for a new group: {found}", why, fix
-        )
+        # Only a warning, because a service may run this command before its start, when the whole group is stopped.
+        return Finding("members", WARNING, f"no member is responding: {found}", why, fix)
     return Finding("members", ERROR, found, why, fix)
 
 
@@ -648,7 +660,8 @@ def check_voters(setup: MemberSetup) -> Finding:
 def check_encryption(setup: MemberSetup) -> Finding:
     why = "Without keys, anyone who can connect can read and write all data."
     if setup.key_problem:
-        return Finding("keys", ERROR, setup.key_problem, why, "Correct the --key or --allowed file or its permissions.")
+        fix = "Correct COORD_SECRET, or the --key or --allowed file or its permissions."
+        return Finding("keys", ERROR, setup.key_problem, why, fix)
     if setup.encrypted or setup.keys is not None:
         try:
             generated = setup.name is None and setup.wanted_voters > 0
@@ -658,7 +671,10 @@ def check_encryption(setup: MemberSetup) -> Finding:
         return Finding("keys", PASSED, "connections are encrypted, and unknown peers are rejected", why)
     if setup.bind is None or is_local(setup.bind):
         return Finding("keys", PASSED, "no keys are configured, but only this machine can connect", why)
-    fix = "Create a key with coord keygen, and give it to all members and clients. See docs/operations/security.md."
+    if setup.insecure or setup.reported is not None:  # the group runs without keys, so no secret was lost
+        fix = "Create a key with coord keygen, and give it to all members and clients. See docs/operations/security.md."
+    else:
+        fix = how_to_get_keys(has_data=has_group_data(setup.data_dir))
     if setup.insecure or setup.is_running:
         return Finding("keys", WARNING, f"no keys are configured, and other machines may reach {setup.bind}", why, fix)
     return Finding(
@@ -722,7 +738,8 @@ def check_metrics(setup: MemberSetup, environment: Mapping[str, str]) -> Finding
         return Finding("metrics", ERROR, found, why, "Create the directory before the first process starts.")
     owners = {int(match[1]) for name in os.listdir(path) if (match := re.fullmatch(r".*_(\d+)\.db", name))}
     if not can_inspect_processes():
-        return Finding("metrics", PASSED, f"{path} holds metrics of {len(owners)} processes, running or not", why)
+        found = f"{path} holds metrics of {len(owners)} processes, and this system does not show which have exited"
+        return Finding("metrics", SKIPPED, found, why)
     gone = sorted(pid for pid in owners if not os.path.exists(f"/proc/{pid}"))
     found = f"{path} holds metrics of {len(owners)} processes, of which {len(gone)} have exited"
     if not gone:

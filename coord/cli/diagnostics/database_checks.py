@@ -94,8 +94,9 @@ def _check_server(database: Database) -> Iterator[Finding]:
     yield warn_unless(
         "connections",
         limit - used >= _FREE_CONNECTIONS * limit,
-        f"{used} of {limit} connections are in use; a pooler's own limit is not checked",
-        "Each process keeps one connection, and old and new processes overlap during a deployment.",
+        f"{used} of {limit} connections are in use on the server",
+        "Each process keeps one connection, and old and new processes overlap during a deployment. A pooler may have "
+        "a lower limit of its own.",
         "Raise max_connections, or use a connection pooler.",
     )
     offset = max(0.0, before - facts["time"], facts["time"] - after)
@@ -112,7 +113,8 @@ def _check_group(database: Database) -> Iterator[Finding]:
     why = "Processes share locks and keys only if they use the same database and group name."
     state, is_intact = database.load()
     if not state.last.position:
-        yield Finding("group", WARNING, no_group(database), why, "Start the application, or restore a backup.")
+        fix = "If the group has existed, restore a backup first. Otherwise, start the application with an empty group."
+        yield Finding("group", WARNING, no_group(database), why, fix)
         return
     summary = summarize(database, state, is_intact)
     found = (

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 
 from coord._backends.discovery import LOOPBACK_SEEDS_REMEDY, family_of, local_address
 from coord._backends.dns_seeds import DnsResolver
-from coord._backends.member_config import MemberConfig, own_address
+from coord._backends.member_config import MemberConfig, has_group_data, own_address
 from coord.cli.diagnostics.checks import ERROR, PASSED, WARNING, Finding, MemberSetup
 from coord.transports.address import endpoint_of, is_local, is_wildcard
 
@@ -49,7 +49,7 @@ def check_dns(setup: MemberSetup, running: Mapping[str, str], timeout: float) ->
         return Finding(
             "dns", WARNING, f"{found}. This machine{f' ({host})' * bool(host)} is not listed", why, _LIST_ALL
         )
-    if len(listed) < setup.expect and not setup.peers:
+    if len(listed) < setup.expect and not setup.peers and not has_group_data(setup.data_dir):
         why = f"A new group bootstraps only when DNS lists expect={setup.expect} addresses."
         return Finding("dns", WARNING, found, why, "Start more replicas, or pass --expect 1 for one or two replicas.")
     return Finding("dns", PASSED, found, _WHY)

@@ -197,6 +197,12 @@ def write_obstacle(directory: str) -> OSError | None:
     return None
 
 
+def free_inodes(directory: str) -> int | None:
+    """Return how many more files fit on the file system, or None if it has no limit, like Btrfs. Raises OSError."""
+    usage = os.statvfs(directory) if hasattr(os, "statvfs") else None
+    return usage.f_favail if usage and usage.f_files else None
+
+
 def unusable_files(directory: str) -> list[str]:
     """Return the names in a data directory for which the member lacks permission. Raises OSError."""
     names = []

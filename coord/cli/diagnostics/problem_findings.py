@@ -6,7 +6,7 @@ from typing import Any
 from coord._reporting.member_problems import tolerance_text
 from coord._reporting.problem_fields import problems_in, unchecked_line
 from coord._reporting.problem_kinds import CRITICAL, MEMBER_KINDS, NOTICE
-from coord.cli.diagnostics.checks import ERROR, PASSED, WARNING, Finding
+from coord.cli.diagnostics.checks import ERROR, PASSED, SKIPPED, WARNING, Finding
 
 #: Seconds to wait for the jobs to be read.
 PROBLEM_SECONDS = 10.0
@@ -34,7 +34,7 @@ def problem_findings(status: Mapping[str, Any]) -> Iterator[Finding]:
     if any(_EXPECTED_KINDS.intersection(row["kinds"]) for row in status.get("unchecked", ())):
         yield incomplete(line)
     elif line:
-        yield Finding("coverage", PASSED, line, _WHY_COVERAGE)
+        yield Finding("coverage", SKIPPED, line, _WHY_COVERAGE)
 
 
 def incomplete(found: str) -> Finding:

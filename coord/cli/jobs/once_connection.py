@@ -93,8 +93,8 @@ def _connect_stopped(path: str, create: bool, is_done: IsDone) -> ControlClient 
         if not create:
             raise Unreachable(
                 f"No member is reachable in {path!r}, and the directory has no member data that this user can read. "
-                "The job was not run. Check the path and start the application, or pass --create to create a "
-                "single-member group."
+                "The job was not run. Check the path and start the application, or pass --create to create an "
+                "empty single-member group."
             )
         refuse_shell_syntax("coord", path)
         refuse_replaced(path)

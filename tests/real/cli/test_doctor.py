@@ -28,9 +28,9 @@ def run_doctor(*arguments: str, **environment: str) -> tuple[int, dict[str, dict
     done = run("doctor", "-o", "json", *SHORT, *arguments, **environment)
     assert done.stderr == ""
     report = json.loads(done.stdout)
-    assert {finding["mark"] for finding in report["findings"]} <= {PASSED, WARNING, ERROR}
+    assert {finding["mark"] for finding in report["findings"]} <= {PASSED, checks.SKIPPED, WARNING, ERROR}
     # Every warning and error must come with a fix.
-    assert all(finding["fix"] for finding in report["findings"] if finding["mark"] != PASSED)
+    assert all(finding["fix"] for finding in report["findings"] if finding["mark"] in (WARNING, ERROR))
     return done.returncode, {finding["check"]: finding for finding in report["findings"]}
 
 
@@ -139,7 +139,7 @@ def test_text_output_gives_the_reason_and_the_fix(workdir: Path) -> None:
     assert done.returncode == 1
     about_keys = done.stdout.partition("✗  keys ")[2]
     why = about_keys.index("\n                Without keys, anyone who can connect can read and write all data.\n")
-    assert why < about_keys.index("\n                Fix: Create a key with coord keygen")
+    assert why < about_keys.index("\n                Fix: If the group has a secret, set COORD_SECRET")
     assert done.stdout.endswith(", failed: 1\n")
 
 

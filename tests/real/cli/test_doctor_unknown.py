@@ -10,6 +10,7 @@ import pytest
 import coord
 from coord._backends.control.client import ControlClient, Unreachable
 from coord._backends.control.errors import TIMEOUT, CommandError
+from coord._text.remedies import for_errno
 from coord.cli.diagnostics import checks, doctor
 from coord.cli.diagnostics.checks import ERROR, PASSED, WARNING, MemberSetup
 from coord.cli.diagnostics.problem_findings import problem_findings
@@ -54,7 +55,8 @@ def test_a_read_only_volume_is_not_blamed_on_the_user(workdir, monkeypatch, name
     monkeypatch.setattr(os, "access", Mock(return_value=False))
     monkeypatch.setattr("tempfile.TemporaryFile", Mock(side_effect=OSError(errno.EROFS, "Read-only file system")))
     finding = checks.check_directory(Mock(data_dir=str(workdir / name)))
-    assert (finding.mark, finding.fix) == (ERROR, "Mount that file system read-write.")
+    assert (finding.mark, finding.fix) == (ERROR, for_errno(errno.EROFS))
+    assert "read-write" in finding.fix
 
 
 def test_a_member_that_hangs_during_the_checks_fails(running, monkeypatch):
@@ -145,7 +147,7 @@ def test_missing_measurements_do_not_pass(tmp_path, monkeypatch):
     assert checks.check_versions(setup).mark == WARNING
 
 
-@pytest.mark.parametrize(("kind", "mark"), [("writes", WARNING), ("no candidate", PASSED)])
+@pytest.mark.parametrize(("kind", "mark"), [("writes", WARNING), ("no candidate", checks.SKIPPED)])
 def test_an_unchecked_part_warns_unless_it_is_a_limit_of_the_backend(kind, mark):
     health, coverage = problem_findings({"unchecked": [{"what": "a part", "kinds": [kind]}]})
     assert health.found == "no problems in the parts that were checked"

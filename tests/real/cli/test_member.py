@@ -53,12 +53,14 @@ def test_a_group_grows_loses_a_disk_and_shrinks(workdir: Path, start_node: Start
     hosts.nodes["c"].end()
     assert "no answer from c" in error_line(1, "member", "remove", "b", "--timeout", "30", *hosts.at("a"))
     shutil.rmtree(workdir / "c")
-    assert parsed("member", "replace", "c", hosts.address("c"), *hosts.at("b")) == {"change": "replace", "name": "c"}
+    said = output("member", "replace", "c", hosts.address("c"), *hosts.at("b"))
+    assert said.startswith("replace c: done\nNext, start c with an empty data directory and COORD_JOIN=1")
     hosts.start("c", "abc", "--join")
     hosts.wait_for_voters("b", "abc")
     assert output("get", "k", "--linearizable", *hosts.at("c")) == "v\n"
 
-    output("member", "add", "d", hosts.address("d"), "--learner", *hosts.at("c"))
+    added = parsed("member", "add", "d", hosts.address("d"), "--learner", *hosts.at("c"))
+    assert added == {"change": "add", "name": "d"}
     hosts.start("d", "abcd", "--join")
     assert output("get", "k", "--linearizable", *hosts.at("d")) == "v\n"
     output("member", "promote", "d", *hosts.at("d"))

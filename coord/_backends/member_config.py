@@ -179,10 +179,10 @@ def _how_to_match_peers(name: str, data_dir: str | None) -> str:
     )
 
 
-def has_group_data(data_dir: str | None) -> bool:
+def has_group_data(data_dir: str | os.PathLike[str] | None) -> bool:
     """Return whether the directory's member has been part of a group. One that cannot be read may have been."""
     try:
-        stored = None if data_dir is None else read_identity(OsFiles(), data_dir)
+        stored = None if data_dir is None else read_identity(OsFiles(), os.fspath(data_dir))
     except OSError, DamagedIdentity, IdentityError:
         return True
     return stored is not None and stored.group_number != 0

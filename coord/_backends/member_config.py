@@ -21,6 +21,7 @@ from coord._logs.logs import Log
 from coord._member.seeds import Seeds
 from coord._platform.containers import ephemeral_platform
 from coord._settings import variables
+from coord._settings.paths import expand_path
 from coord._text.strings import shortened, split_list
 from coord.errors import ConfigurationError, IdentityError
 from coord.metrics.default_registry import GLOBAL_REGISTRY, Registry, Unset
@@ -182,7 +183,7 @@ def _how_to_match_peers(name: str, data_dir: str | None) -> str:
 def has_group_data(data_dir: str | os.PathLike[str] | None) -> bool:
     """Return whether the directory's member has been part of a group. One that cannot be read may have been."""
     try:
-        stored = None if data_dir is None else read_identity(OsFiles(), os.fspath(data_dir))
+        stored = None if data_dir is None else read_identity(OsFiles(), expand_path(data_dir))
     except OSError, DamagedIdentity, IdentityError:
         return True
     return stored is not None and stored.group_number != 0

@@ -19,6 +19,9 @@ from urllib.parse import unquote
 
 from coord._consensus.machine.commands import LOCK_NAME_BYTES_MAX
 
+#: The prefix of coord's own config keys, including those of jobs and recipes.
+OWN_PREFIX = "coord/"
+
 JOB = "once:"
 ELECTION = "election:"
 UPDATE = "update:"

@@ -7,13 +7,16 @@ They return promptly even if the background thread hangs or the group is down. `
 from __future__ import annotations
 
 import json
+import sys
 from abc import ABC, abstractmethod
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from coord._client.remote.lock_probe import LockProbe
+from coord._consensus.names import OWN_PREFIX
 from coord._consensus.raft.roles import LEADER
 from coord._extensions.dashboard.job_cache import JOB_CACHE, Listing
 from coord._extensions.dashboard.job_rows import job_details, job_row
@@ -30,12 +33,14 @@ from coord._reporting.group_facts import GroupFacts
 from coord._reporting.member_problems import cannot_commit, why_no_commit
 from coord._reporting.problem_fields import problem_fields
 from coord._reporting.redaction import redacted_reason, redacted_report
+from coord._reporting.state_report import ROWS_MAX
 from coord._reporting.survey_problems import clock_error
 from coord.errors import CoordError, Unavailable
 from coord.transports.zeromq import ZeroMQTransport
 
 if TYPE_CHECKING:
     from coord._client.loop import Loop
+    from coord._consensus.wire.client_messages import QueryResponse
     from coord._features.calls.remote_view import RemoteView
 
 #: How long a probe waits for the loop or for a client's attached member, in seconds.
@@ -103,7 +108,7 @@ class Health(ABC):
 
         The dashboard lists and searches up to 10,000 jobs. Other tables have at most 200 rows, or fewer if the report
         would exceed `max_frame_bytes`. The locks of shard items are not listed. A spare returns the report of the
-        member that it is attached to.
+        member that it is attached to. `keys` and `key_count` omit coord's own keys, which `own_key_count` counts.
 
         `age` is the age of the report in seconds. `problem` explains why the report could not be refreshed.
         `problems` lists what needs attention in the group, worst first.
@@ -301,8 +306,9 @@ class ClientHealth(Health):
         return f"{leader} leads" if leader else "this client knows of no leader"
 
     def _make_report(self, loop: Loop) -> dict[str, Any]:
-        report: dict[str, Any] = json.loads(self._view().query("report", timeout=PROBE_SECONDS).value)
-        return report
+        query = partial(self._view().query, deadline=loop.clock() + PROBE_SECONDS, timeout=PROBE_SECONDS)
+        report: dict[str, Any] = json.loads(query("report").value)
+        return report if "own_key_count" in report else report | _application_keys(report, query)
 
 
 class WorkerHealth(ClientHealth):
@@ -357,6 +363,22 @@ def why_not_ready(replica: Replica) -> str:
     if error := replica.status.leader_connection_error():
         return f"the member is not up to date, because {error}"
     return f"the member's state is {age:.0f} s old" if age < float("inf") else "the member is catching up"
+
+
+def _application_keys(report: dict[str, Any], query: Callable[..., QueryResponse]) -> dict[str, Any]:
+    """Return the fields about keys for the report of a member of 0.11.0, which lists and counts coord's own too."""
+    listed, total = report["keys"], report["key_count"]
+    keys = [row for row in listed if not row["key"].startswith(OWN_PREFIX)]
+    count = total - (len(listed) - len(keys))
+    # A member that is catching up delays reads of keys. The rest of its report matters more than these fields.
+    with suppress(Unavailable):
+        if total > len(listed):
+            count = query("count_except", "", OWN_PREFIX).value
+        if listed and listed[-1]["key"] >= OWN_PREFIX and len(keys) < min(count, ROWS_MAX):
+            after = max(listed[-1]["key"], OWN_PREFIX + chr(sys.maxunicode))
+            _, _, rows = query("range", "", after, 0, False).value
+            keys += [{"key": row[0], "revision": row[2]} for row in rows if not row[0].startswith(OWN_PREFIX)]
+    return {"keys": keys[:ROWS_MAX], "key_count": count, "own_key_count": max(0, total - count)}
 
 
 def _why_stuck(facts: GroupFacts) -> str:

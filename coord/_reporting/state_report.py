@@ -11,7 +11,7 @@ from coord._client.counters import Counters
 from coord._client.view import SessionRow
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.lock_table import HoldRecord, LockRecord, Timeouts, Waiting
-from coord._consensus.names import ELECTION, NameKind, election_of_lock, is_shard_lock, parse_lock
+from coord._consensus.names import ELECTION, OWN_PREFIX, NameKind, election_of_lock, is_shard_lock, parse_lock
 from coord._consensus.wire.owner_names import shown
 from coord._records.command_holder import command_fields
 from coord._records.job_pause import active_pauses
@@ -103,6 +103,7 @@ def state_report(copy: IndexedState, counters: Counters, clock_error: float = 0.
     # The page marks a schedule as paused only if its pause is listed.
     listed = {one.name for one in schedules[:ROWS_MAX]}
     pauses = sorted(active_pauses(overview.pauses, now).values(), key=lambda pause: pause.name not in listed)
+    key_count = machine.store.count_except(OWN_PREFIX)
     return {
         "applied_index": machine.applied_index,
         "turns": counters.iterations,
@@ -117,8 +118,9 @@ def state_report(copy: IndexedState, counters: Counters, clock_error: float = 0.
         **report_fields(work_facts(copy)),
         "sessions": [_session(row, len(machine.sessions[row.id].requests)) for row in session_rows(machine, ROWS_MAX)],
         "session_count": len(machine.sessions),
-        "keys": [{"key": key, "revision": row[1]} for key, row in machine.store.first(ROWS_MAX)],
-        "key_count": len(machine.store),
+        "keys": [{"key": key, "revision": row[1]} for key, row in machine.store.first_except(OWN_PREFIX, ROWS_MAX)],
+        "key_count": key_count,
+        "own_key_count": len(machine.store) - key_count,
         "revision": machine.store.revision,
     }
 

@@ -479,9 +479,10 @@ class ConfigStore:
         """Return up to `most` keys that have expired by `now`. The caller must delete them immediately."""
         return self._expiry.take_due(now, most)
 
-    def first(self, count: int) -> list[tuple[str, Row]]:
-        """Return the first `count` keys and their rows, in order."""
-        rows = ((key, self.row(key)) for key in self._index)
+    def first_except(self, prefix: str, count: int) -> list[tuple[str, Row]]:
+        """Return the first `count` keys that do not start with `prefix` and their rows, in order."""
+        blocks = (one for one in self._index.blocks() if not (one[0].startswith(prefix) and one[-1].startswith(prefix)))
+        rows = ((key, self.row(key)) for block in blocks for key in block if not key.startswith(prefix))
         return list(islice(((key, row) for key, row in rows if row is not None), count))
 
     def after(self, key: str, prefix: str, least: int) -> tuple[list[str], int]:

@@ -1,7 +1,8 @@
 """The part of the config map that belongs to coord."""
 
-#: The prefix of coord's own keys, including those of jobs and recipes.
-OWN_PREFIX = "coord/"
+from coord._consensus.names import OWN_PREFIX
+
+__all__ = ["OWN_PREFIX", "omitted_under"]
 
 
 def omitted_under(prefix: str) -> tuple[str, ...]:

@@ -29,6 +29,7 @@ _ASSETS = {
     "": ("status.html", "text/html"),
     "script": ("status.js", "text/javascript"),
     "elections": ("elections.js", "text/javascript"),
+    "guard": ("guard.js", "text/javascript"),
     "settings": ("settings.js", "text/javascript"),
     "style": ("status.css", "text/css"),
     "icon": ("status.svg", "image/svg+xml"),

@@ -38,7 +38,7 @@ function settingRow(stored) {
   const result = currentResult(editor.results, stored.key, {revision: stored.revision}, editor.listing.readAt);
   const row = draft?.row ?? stored;
   const isOutdated = row.revision !== stored.revision && !result?.isPending;
-  const button = (value, label) => h("button", {type: "button", value, "data-key": value}, label);
+  const button = (value, label, revision) => h("button", {type: "button", value, "data-key": value, "data-revision": revision}, label);
   return h("tr", {"data-key": row.key, tabindex: -1},
     h("td", {}, row.key),
     h("td", {"data-label": "Type", class: "dim"}, row.type),
@@ -46,7 +46,7 @@ function settingRow(stored) {
       settingField(row, draft, result?.isPending),
       isOutdated && h("div", {class: "warn"}, "Another client has changed the value to:", h("pre", {}, stored.text ?? "(too large to show)")),
       draft && h("p", {class: "actions", "data-key": "actions"}, button("save", "Save"), button("discard", "Discard"),
-        isOutdated && row.type === stored.type && button("overwrite", "Overwrite")),
+        isOutdated && row.type === stored.type && button("overwrite", "Overwrite", stored.revision)),
       resultLine(result, withCode))));
 }
 
@@ -82,8 +82,7 @@ async function saveSetting({key, revision}, text) {
   await loading;  // this load may have started before the write
   await refresh();
   if (result.tone === "good") editor.drafts.delete(key);
-  editor.results.set(key, result);
-  render();
+  showResult(editor.results, key, result);
 }
 
 document.addEventListener("input", ({target}) => {
@@ -100,11 +99,12 @@ document.addEventListener("keydown", event => {
   // Enter also confirms the text of an input method. Safari reports that only through the key code.
   const isComposing = event.isComposing || event.keyCode === 229;
   if (event.key !== "Enter" || event.shiftKey || isComposing || !target.matches("#settings textarea")) return;
-  const line = target.closest("tr");
-  const row = editor.drafts.get(line.dataset.key)?.row ?? storedSetting(line.dataset.key);
+  const {key} = target.closest("tr").dataset, draft = editor.drafts.get(key);
+  const row = draft?.row ?? storedSetting(key);
   if (row.text.includes("\n") || target.value.includes("\n")) return;
   event.preventDefault();
-  line.querySelector("[value=save]")?.click();
+  // This bypasses "Save", which may be guarded because the previous keystroke has made it appear.
+  if (draft && !editor.results.get(key)?.isPending) saveSetting(row, draft.text);
 });
 
 document.addEventListener("click", ({target}) => {

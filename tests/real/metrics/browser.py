@@ -63,13 +63,38 @@ def browser(chromium):
 
 
 class Page:
-    """The dashboard, in a tab of its own."""
+    """The dashboard, in a tab of its own.
 
-    def __init__(self, driver, address):
+    A button that has just changed ignores input, so a test's click could be lost by chance. That guard is therefore
+    off, unless `guards` is set.
+    """
+
+    def __init__(self, driver, address, *, guards=False):
         self.driver = driver
         driver.switch_to.new_window("tab")
         self._window = driver.current_window_handle
         driver.get(address)
+        if not guards:
+            self.run("if (window.guard) { guard = () => {}; guards.clear(); render() }")
+
+    def hold_timers(self):
+        """Stop the page's polling, and keep later timers of a second or more from firing until `advance`."""
+        self.run("""const arm = setTimeout, disarm = clearTimeout, held = new Map();
+            let time = 0, lastId = 0;
+            window.setTimeout = (call, delay) => {
+                if (delay < 1000) return arm(call, delay);
+                if (call !== refresh) held.set(--lastId, {call, due: time + delay});
+                return call === refresh ? 0 : lastId;
+            };
+            window.clearTimeout = id => held.delete(id) || disarm(id);
+            window.advance = seconds => {
+                time += 1000 * seconds;
+                for (const [id, {call, due}] of held) if (due <= time) held.delete(id), call();
+            };
+            return refresh()""")
+
+    def advance(self, seconds):
+        self.run("advance(arguments[0])", seconds)
 
     def activate(self):
         self.driver.switch_to.window(self._window)

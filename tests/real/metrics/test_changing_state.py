@@ -144,10 +144,11 @@ def test_a_transfer_does_not_depose_the_successor_of_the_leader_that_is_shown(pa
     assert successor.is_leader
 
 
-def test_a_result_lasts_as_long_as_its_state(page, here, monkeypatch):
+def test_a_result_lasts_for_ten_seconds_and_then_as_long_as_its_state(page, here, monkeypatch):
     monkeypatch.setattr(actions, "_TRANSFER_SECONDS", MAX_WAIT)
     run_job(here, "payroll", "1", ago=60, took=1)
     here.config["flags/beta"] = False
+    page.hold_timers()
     open_job(page, "payroll")
     page.click("[value=pause]")
     assert result(page) == "payroll is paused."
@@ -164,6 +165,7 @@ def test_a_result_lasts_as_long_as_its_state(page, here, monkeypatch):
     assert "now leads" in result(page, "elections")
     page.until(lambda: page.run("return transfers.get('beat').state"), "the page shows the new leader")
 
+    page.advance(10)
     for section, change in (
         ("elections", elections[1].resign),
         ("jobs", here.once("payroll", key="1")(lambda: None).resume),

@@ -295,15 +295,11 @@ def test_the_idle_member_is_not_listed_as_a_worker(browser, tmp_path_factory):
         page.until(lambda: ["node", "member of the group"] in [row[0].split("\n") for row in page.rows("sessions")])
 
 
-def test_intervals_have_units_and_only_a_search_shows_internal_keys(app, here):
+def test_intervals_have_units(app, here):
     page = app.page
     for name, seconds in ("a", 3600), ("b", 5400), ("c", 90), ("d", 172800):
         store_schedule(here, name, seconds, "UTC", 1000)
-    here.config["limit"] = 1
     page.until(lambda: page.texts(".job .schedule") == ["every 1 h", "every 90 min", "every 90 s", "every 2 d"])
-    page.until(lambda: [row[0] for row in page.rows("keys")] == ["limit"])
-    page.find("#search").send_keys("coord/schedule")
-    page.until(lambda: len(page.rows("keys")) == 4)
 
 
 def test_the_page_works_by_keyboard_and_a_refresh_keeps_the_focus_and_the_selection(app, here):

@@ -8,6 +8,7 @@ import json
 from typing import Any, NamedTuple
 
 from coord.metrics.promql import (
+    LAST_TURN,
     NOTICE_KINDS,
     election_has_leader,
     failing_keys,
@@ -18,6 +19,7 @@ from coord.metrics.promql import (
     per_schedule,
     quantile,
     replicated,
+    stalled,
 )
 
 
@@ -138,6 +140,7 @@ _SECONDS = {"unit": "s"}
 _COLORED = {"custom.cellOptions": {"type": "color-text"}}
 _RED_FROM_ONE = {**_COLORED, "thresholds": _thresholds(1, below="text")}
 _TIME_OR_NEVER = {"unit": "dateTimeFromNow", "mappings": _texts({0: "never"})}
+_HOST_CLOCKS = "Dates come from the workers' clocks."
 _LAST_SUCCESS = f"coord_job_last_success_timestamp_seconds{{{_NAME}}}"
 
 _JOBS = Panel(
@@ -164,7 +167,8 @@ _JOBS = Panel(
     width=15,
     sort_by="Consecutive failures",
     description="'Last success', 'Consecutive failures' and 'Failing keys' apply to the whole group. 'Succeeded', "
-    "'Failed' and 'Mean duration' cover the runs that ended on the selected nodes in the time range.",
+    "'Failed' and 'Mean duration' cover the runs that ended on the selected nodes in the time range. "
+    f"{_HOST_CLOCKS}",
 )
 _OVERDUE = per_schedule("coord_schedule_overdue_seconds", f"{{{_NAME}}}")
 _SCHEDULES = Panel(
@@ -186,7 +190,8 @@ _SCHEDULES = Panel(
     width=15,
     sort_by="Overdue",
     description="'Next run' is the earliest due time whose run has not completed, so it is in the past while the job "
-    "is running or overdue. 'Overdue' stays at 0 for up to one period while the first attempt is running.",
+    "is running or overdue. 'Overdue' stays at 0 for up to one period while the first attempt is running. "
+    f"{_HOST_CLOCKS}",
 )
 _ELECTIONS = Panel(
     "Elections",
@@ -242,6 +247,11 @@ _SHARD_ITEMS = tuple(
 )
 _ROLE_CHANGES = increase(f"coord_elastic_role_changes_total{{{_GROUP}}}", _INTERVAL, "role")
 _STARTED_EMPTY = f"coord_elastic_started_empty_timestamp_seconds{{{_GROUP}}}"
+#: A stalled member is omitted, because its last loop iteration is as old as its last contact.
+_CONTACT_AGE = (
+    per_node(f"clamp_min({LAST_TURN}{{{_GROUP}}} - coord_raft_leader_contact_timestamp_seconds{{{_GROUP}}}, 0)")
+    + f" unless {stalled(f'{{{_GROUP}}}')}"
+)
 _NOTICES = "|".join(NOTICE_KINDS)
 _PROBLEMS = _problems(f'kind!~"{_NOTICES}"')
 _UP = f"coord_up{{{_GROUP}}}"
@@ -338,12 +348,7 @@ _MEMBER_ROWS: dict[str, tuple[Panel, ...]] = {
             f"max by (group) (increase(coord_raft_leader_changes_total{{{_GROUP}}}[1h]))",
             limit=4,
         ),
-        _stat(
-            "Last contact with the leader",
-            _BY_NODE,
-            f"1000 * {per_node(f'coord_raft_leader_contact_timestamp_seconds{{{_GROUP}}}')}",
-            "dateTimeFromNow",
-        ),
+        _stat("Time since contact with the leader", _BY_NODE, _CONTACT_AGE, "s"),
         Panel("Role", (PanelQuery(_legend(("role",)), per_node(f"coord_raft_role{{{_NODE}}} == 1", "role")),), width=6),
         Panel("Term", _gauge("coord_raft_term"), width=6),
         Panel(

@@ -240,6 +240,7 @@ def _named(kind: str, type: Any, help: str, *labels: str, merge: Callable[[float
 
 FAMILIES: dict[str, Family] = {
     "coord_up": Family("gauge", "1 if the node is running. A worker reports 0 if its member has stopped reporting."),
+    "coord_group_id": Family("gauge", "A number that differs between groups. Only connected nodes report it."),
     **{name: Family("gauge", help) for name, help, _ in (*_GAUGES, *_VALUE_GAUGES)},
     **{name: Family("gauge", help, merge=operator.add) for name, help, _ in _ACTIVITY_GAUGES},
     "coord_problem": Family("gauge", "Number of problems of this kind, as `coord status` lists them.", ("kind",)),

@@ -3,12 +3,16 @@
 Every worker on a machine exports the same series, so Prometheus may scrape one node through several targets. Queries
 therefore reduce the targets of a node to one series before they add or match anything. They list the labels to keep,
 because each installation has its own target labels.
+
+No query compares a timestamp metric with `time()`, because a host's clock may differ from that of Prometheus.
 """
 
 #: How far before a window `increase` searches for a counter's previous value, in case scrapes were interrupted.
 _MAX_SCRAPE_GAP = "1h"
 #: The kinds of `coord_problem` that are deliberate or usually need no action. The metric has no label for the severity.
 NOTICE_KINDS = ("member behind", "unknown", "delayed", "failed keys", "paused")
+#: The current time on a member's own clock, unless its loop is stalled.
+LAST_TURN = "coord_loop_last_turn_timestamp_seconds"
 
 
 def per_node(expression: str, *labels: str) -> str:
@@ -46,6 +50,15 @@ def increase(counter: str, window: str, *labels: str) -> str:
 def quantile(fraction: float, buckets: str, window: str) -> str:
     """Return a quantile of the histogram `buckets` over `window`, for each node."""
     return f"histogram_quantile({fraction}, {per_node(f'rate({buckets}[{window}])', 'le')})"
+
+
+def stalled(selector: str = "") -> str:
+    """Return a query for the members whose loop has not run for 90 s. `selector` is a label filter in braces."""
+    last_turn = LAST_TURN + selector
+    # Without a scrape in the window, the latest sample would be compared with itself.
+    progress = f"abs({last_turn} - {last_turn} offset 90s) and count_over_time({last_turn}[90s])"
+    # Each scrape converts the time from the monotonic clock, so even a stalled member's value varies slightly.
+    return f"{per_node(progress)} < 0.5"
 
 
 def per_job(gauge: str, last_success: str) -> str:

@@ -54,6 +54,8 @@ _LISTING_SECONDS_PER_ITEM = 0.1
 _LISTINGS_MAX = 10
 #: With more sessions than this, a member does not list them.
 _SESSIONS_MAX = 5000
+#: A prime that shortens a group's number to nine digits, because a metric is a float and cannot hold 64 bits.
+_GROUP_ID_MODULUS = 999_999_937
 
 
 def _paused(pauses: list[Pause], now: float) -> list[tuple[str, float]]:
@@ -110,10 +112,19 @@ class WorkerReader:
             declared += [election_lock(name) for name, candidates in ELECTIONS.get(caller).copy().items() if candidates]
         sample = self._sample()
         sample.gauges["coord_locks_held",] = sum(valid for _, _, valid in holds)
+        # A worker is not a node, and a disconnected node may still have the number from before a restore.
+        is_node = ("coord_up",) in sample.gauges
+        is_connected = sample.gauges.get(("coord_raft_has_leader",), engine.can_send)
+        if is_node and is_connected and (number := self._group_number()):
+            sample.gauges["coord_group_id",] = number % _GROUP_ID_MODULUS
         return MetricsReading(sample, holds, waiting, declared, session=engine.lease.session)
 
     def _sample(self) -> Sample:
         return activity_sample(self.current_counters())
+
+    def _group_number(self) -> int:
+        """Return a number on which all connected nodes of the group agree, or 0 if it is not known yet."""
+        return self._loop.engine.identity.group_number
 
     def current_counters(self) -> Counters:
         """Refresh the polled fields, and return the counters."""

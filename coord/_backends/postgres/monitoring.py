@@ -106,3 +106,8 @@ class PostgresReader(WorkerReader):
         sample.gauges["coord_sessions",] = len(machine.sessions)
         sample.gauges["coord_config_keys",] = len(machine.store)
         return sample
+
+    def _group_number(self) -> int:
+        # A copy of a database, as for staging, keeps the group's number but begins its own epoch.
+        number = super()._group_number()
+        return number and number + self._copy.machine.token_base

@@ -83,6 +83,19 @@ def test_writes_and_transactions(entry, is_client, create, metrics, fork):
         await_values(metrics.scrape, {"coord_txn_total{result=committed}": 2, "coord_txn_total{result=aborted}": 1})
 
 
+@pytest.mark.not_on("single")  # its group ends with it
+def test_the_group_id_survives_a_restart(create):
+    def group_id(**arguments):
+        metrics = Metrics()
+        here = create(registry=metrics.registry, **arguments).start()
+        here.config.put("k", 0)
+        found = metrics.expect({"coord_group_id": lambda value: value == int(value)})["coord_group_id"]
+        here.stop()
+        return found
+
+    assert group_id() == group_id(same_group=True)
+
+
 def lock_series(name, **values):
     return {f"coord_named_lock_{family}{{name={name}}}": value for family, value in values.items()}
 

@@ -43,6 +43,7 @@ def _application(node):
     """Return the series that both members and clients show. Node b leads the election."""
     found = {
         of("coord_up", node): steady(1),
+        of("coord_group_id", node): steady(7),
         of("coord_raft_proposals_total", node, result="answered"): rising(600),
         of("coord_raft_proposals_total", node, result="given_up"): rising(0),
         of("coord_lock_losses_total", node, reason="expired"): steady(0),

@@ -81,6 +81,7 @@ def without(prefix, node=""):
 CASES = {
     "CoordProblem": problem("moved"),
     "CoordLabelOverwritten": {OVERWRITTEN: steady(1)},
+    "CoordGroupsShareLabels": {of("coord_group_id", "client"): steady(8)},
     "CoordJobsFail": job(steady(2), steady(100)),
     "CoordScheduleOverdue": schedule(rising(60)),
     "CoordWorkUnserved": all_of("coord_unserved_work", steady(2), NODES),

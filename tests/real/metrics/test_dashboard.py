@@ -102,6 +102,7 @@ def test_no_query_depends_on_the_number_of_targets(tmp_path):
         variants = [{"le": "1"}, {"le": "+Inf"}] if metric.endswith("_bucket") else [{"name": "x"}]
         series |= {of(metric, node, **labels): rising(60) for node in "ab" for labels in variants}
     series[of("coord_raft_commit_index", "a")] = rising(61)
+    series[of("coord_raft_leader_contact_timestamp_seconds", "a")] = rising(59)
     other_group = {name.replace('group="g"', 'group="h"'): values for name, values in series.items()}
     checks = []
     for expression in QUERIES.values():
@@ -191,6 +192,21 @@ def test_jobs_table(tmp_path):
         "Mean duration": 4,
     }
     check(tmp_path, series, {("Jobs", column): named("report", value) for column, value in row.items()})
+
+
+@needs_promtool
+def test_the_time_since_contact_with_the_leader_does_not_depend_on_a_members_clock(tmp_path):
+    series = {}
+    for node, last_turn, contact in (
+        ("behind", "-3600+60x45", "-3601+60x45"),
+        ("ahead", "3600+60x45", "3599+60x45"),
+        ("partitioned", rising(60), steady(2000)),
+        ("stalled", steady(600), steady(600)),
+    ):
+        series[of("coord_loop_last_turn_timestamp_seconds", node)] = last_turn
+        series[of("coord_raft_leader_contact_timestamp_seconds", node)] = contact
+    ages = {f'{{group="g",node="{node}"}}': age for node, age in (("behind", 1), ("ahead", 1), ("partitioned", 400))}
+    check(tmp_path, series, {("Time since contact with the leader", "{{group}}/{{node}}"): ages})
 
 
 @needs_promtool

@@ -131,14 +131,12 @@ class Expected:
         # An overloaded machine causes further elections, but a member campaigns at most once in each term.
         changes = Range(len(scenario.RAFT_LEADERS) - 1, term) * self._extrapolation
         elections = self._counted("coord_raft_elections_total", Range(1, term))
-        # A member publishes its gauges every 2 s.
-        contact = Range(self._scraped.low - 3, self._scraped.high) * _MILLISECONDS
         return {
             "Raft leader": {leader: ONE},
             "Members running": {"": exactly(3)},
             "Failure tolerance": {"": ONE},
             "Raft leader changes, last hour": {"": changes},
-            "Last contact with the leader": dict.fromkeys(NODES, contact),
+            "Time since contact with the leader": dict.fromkeys(NODES, Range(0, 3)),
             "Role": {f"{leader} leader": ONE} | {f"{node} follower": ONE for node in followers},
             "Term": dict.fromkeys(NODES, exactly(term)),
             "Raft elections": elections,

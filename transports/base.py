@@ -104,6 +104,14 @@ class Transport(Protocol):
         """
         ...
 
+    def check_address(self, peer: str) -> None:
+        """Resolve a connected peer's host name again in the background, because the peer does not respond as expected.
+
+        If the name no longer lists the connected address, `events` reports DOWN, and the new address is dialled. The
+        connection is kept if its address is still listed, or if the lookup fails or finds no address.
+        """
+        ...
+
     def rebind(self) -> None:
         """Recreate listening sockets that have been lost.
 

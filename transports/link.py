@@ -103,6 +103,7 @@ class Link:
         "_dial_pause",
         "_failed_keys",
         "_greeting",
+        "_is_checking_address",
         "_pause_check",
         "_logged_why",
         "_monitor",
@@ -150,6 +151,8 @@ class Link:
         self._probes_left = 0
         self._resolve_at = math.inf
         self._resolve_pause = RESOLVE_PAUSE
+        #: Whether the next lookup may end the connection. Other links to the same address start lookups too.
+        self._is_checking_address = False
         self._dial_at, self._dial_pause = math.inf, DIAL_PAUSE
         self._greeting: Greeting | None = None
         self._pause_check: PauseCheck | None = None
@@ -163,6 +166,12 @@ class Link:
 
         If the link is not connected, try the next target.
         """
+        was_checking, self._is_checking_address = self._is_checking_address, False
+        if was_checking and self.up and targets and self._target not in targets:
+            _log.info("%s now resolves to another address. Reconnecting to peer %s.", self.address.host, self.peer)
+            # Start no probes: a refusal at the old address would prove nothing about the peer.
+            self._close_sockets()
+            self._services.report(PeerEvent(DOWN, self.peer))
         self._schedule_lookup()
         if self.up:
             return
@@ -218,6 +227,13 @@ class Link:
             bytes_from=bytes_from,
         )
         self._update_due()
+
+    def check_address(self) -> None:
+        """Schedule a lookup, as in `Transport.check_address`. The delay limits the rate of lookups."""
+        if self.up and not self.address.numeric:
+            self._is_checking_address = True
+            self._resolve_at = min(self._resolve_at, self._services.clock() + RESOLVE_PAUSE)
+            self._update_due()
 
     def check_readable(self) -> None:
         """Check whether frames are waiting on the socket.

@@ -403,6 +403,9 @@ class MemoryTransport:
             if peer in self._up:
                 self._network.check_paused(self._clock(), self._name, peer, timeout)
 
+    def check_address(self, peer: str) -> None:
+        """Do nothing, because addresses in this network contain no host names."""
+
     def wake(self) -> None:
         with self._changed:
             self._woken = True

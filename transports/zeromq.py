@@ -387,7 +387,7 @@ class ZeroMQTransport:
             if link.address != address:
                 continue
             link.take_targets(targets, reason)
-            if not targets and reason:
+            if not targets and reason and not link.up:
                 self._log_unreachable(link.peer, f"{address.text}: {reason}. Retrying.")
 
     def _log_unreachable(self, peer: str, reason: str) -> None:
@@ -534,6 +534,10 @@ class ZeroMQTransport:
     def check_paused(self, peer: str, timeout: float) -> None:
         if (link := self._links.get(peer)) is not None:
             link.check_paused(timeout, self._bytes_from)
+
+    def check_address(self, peer: str) -> None:
+        if (link := self._links.get(peer)) is not None:
+            link.check_address()
 
     def _bytes_from(self, target: Target) -> dict[int, int]:
         if self._incoming is None or not isinstance(target.sockaddr, tuple):

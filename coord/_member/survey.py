@@ -2,7 +2,8 @@
 
 Raft uses only the links to and from the leader. The survey also finds cut links between followers, hosts that keep
 restarting, and wrong clocks. Each answer returns on the connection of its request, as a client's does. A member without
-a leader therefore learns whether its workers can use another member.
+a leader therefore learns whether its workers can use another member. A missing answer also reveals a connection to the
+wrong process, which drops requests that are addressed to another member.
 
 As in `coord._member.assessments`, the request is a `Keepalive`, and only its sender receives the new message.
 No leader has the request's term, so the request is never mistaken for a renewal.
@@ -42,6 +43,8 @@ _PROBE_SECONDS = 0.25
 _RECENT_SECONDS = 5.0
 #: A link is cut after this many seconds without a connection to a healthy member. A new DNS lookup can take 5 s.
 _CUT_SECONDS = 8.0
+#: A silent peer's host name is resolved again after this many minimum election timeouts, and then at that interval.
+_SILENT_TIMEOUTS = 3
 #: A report must fit into the 4 KiB that a member accepts on an outgoing connection.
 _ROWS_MAX = 64
 _RESTARTS_MAX = 99
@@ -77,6 +80,8 @@ class Survey:
         #: By member: the last answer on the current connection, and since when a first answer has been awaited.
         self._answers: dict[str, _Answer] = {}
         self._first_asked_at: dict[str, float] = {}
+        #: By peer: since when an answer has been awaited, or when its address was last checked.
+        self._silent_since: dict[str, float] = {}
         #: By member: its last known process, and the times at which its host has restarted.
         self._processes: dict[str, int] = {}
         self._restarts: dict[str, list[float]] = {}
@@ -95,6 +100,20 @@ class Survey:
             self._ask(self._peers(), SURVEY_WITH_PROBES)  # the others then ask for the change
         self._start_round(_TROUBLE_SECONDS if self._has_trouble() else _SECONDS_PER_PEER * len(core.others))
         self._ask(filter(self._awaits_first_answer, self._peers()), SURVEY_ONLY)
+
+    def check_addresses(self, check_address: Callable[[str], None]) -> None:
+        """Call `Transport.check_address` for each connected peer that stays silent. Call this about once a second.
+
+        Only an answer proves that a connection leads to its peer, because the peer's other messages use a connection of
+        their own. Peers that the survey leaves out, such as seeds and members that have yet to join, count as silent.
+        """
+        now = self._replica.now
+        silent = self._peer_monitor.connected - (self._answers.keys() - self._silent_since.keys())
+        self._silent_since = {peer: self._silent_since.get(peer, now) for peer in silent}
+        for peer in silent:
+            if now - self._silent_since[peer] >= _SILENT_TIMEOUTS * self._replica.options.election_timeout[0]:
+                self._silent_since[peer] = now
+                check_address(peer)
 
     def probe_links(self) -> None:
         """Make every member check its links now. Call this repeatedly, because each call fetches the last results."""
@@ -127,6 +146,7 @@ class Survey:
         asked_at = self._started_at + report.number / 1000
         offset = report.wall_time - self._wall_clock() if now - asked_at < _RECENT_SECONDS else None
         self._answers[name] = _Answer(report, asked_at, offset)
+        self._silent_since.pop(name, None)
         if self._processes.get(name, report.process) != report.process and not report.is_takeover:
             self._restarts[name] = [*self._restarts.get(name, ()), now][-_RESTARTS_MAX:]
         self._processes[name] = report.process
@@ -254,6 +274,7 @@ class Survey:
         number = int(1000 * (replica.now - self._started_at))
         for name in names:
             self._first_asked_at.setdefault(name, replica.now)
+            self._silent_since.setdefault(name, replica.now)
             replica.send(name, Keepalive(SURVEY_TERM, scope, number))
 
     def _forget_connection(self, name: str) -> None:

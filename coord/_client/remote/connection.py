@@ -100,6 +100,8 @@ class MemberConnection:
         self.address: str | None = None
         #: The identity of this process, which is sent to an attached member on the same machine.
         self.process: ProcessIdentity | None = None
+        #: `Transport.check_address`. The client's driver sets it.
+        self.check_address: Callable[[str], None] = lambda address: None
         #: Whether to warn that the group has moved. The CLI clears this, because `coord move` uses the closed group.
         self.logs_move = True
         self.selector = selector
@@ -185,6 +187,9 @@ class MemberConnection:
         if self._renewals_sent > _UNANSWERED_MAX:
             # The member responds, but may be partitioned from the group.
             self.selector.start_search(now, self.member_name)
+        if self.selector.member_unhealthy and self.selector.attached_address is not None:
+            # The search skips this address, although its host name may lead to a healthy member by now.
+            self.check_address(self.selector.attached_address)
         self._was_lagging = self.member_is_lagging()
         self._ping(now)
         # Renewals and pings have the same interval, so renew now to send both in one loop iteration.
@@ -241,6 +246,7 @@ class MemberConnection:
         """Switch to the member `name`, if it is reachable."""
         address = self.selector.address_of(name)
         if address is not None and self.selector.attached_address is not None and self.member_name != name:
+            self.check_address(address)  # if it is connected already, another member has answered there
             self._detach(f"the request must be sent to {name!r}", first=address)
 
     def _detach(self, why: str, *, first: str | None = None) -> None:

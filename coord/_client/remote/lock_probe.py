@@ -110,6 +110,9 @@ class LockProbe:
                 is_attached = type(message) is Welcome and message.state == ATTACHED
                 if is_attached and group_number in (0, sender.group_number):
                     dialer.reply(route, encode(self._identity._replace(fingerprint=sender.fingerprint), "", query))
+        # Repeated calls keep the connections open, even if they lead to the wrong processes.
+        for address in addresses:
+            dialer.check_address(address)
         return None
 
     def _open(self) -> Dialer:

@@ -4,6 +4,7 @@ import socket
 import threading
 import time
 from collections.abc import Iterator
+from contextlib import closing
 
 import pytest
 
@@ -229,6 +230,53 @@ def test_a_peer_that_moves_is_followed(tcp_harness: TransportHarness, dns: FakeD
     dns.known["b.example"] = ["127.0.0.2"]
     until(lambda: a.kinds("b")[-1] == "up", a, Member(moved))
     moved.close()
+
+
+@pytest.mark.parametrize("kind", ["tcp", "tcp direct"])
+def test_a_check_follows_a_corrected_name(kind, tmp_path, dns: FakeDns) -> None:
+    dns.known["b.example"] = ["127.0.0.1"]
+    with closing(TransportHarness(kind, tmp_path)) as harness:
+        a, wrong = harness.start("a"), harness.start("wrong")
+        address = named(harness.address("wrong"), "b.example")
+        with closing(ZeroMQTransport(named(address, "127.0.0.2"))) as transport:
+            transport.start()
+            b = Member(transport)
+            a.transport.set_peers({"b": address, "unchecked": address})
+            until(lambda: a.kinds("b") == a.kinds("unchecked") == ["up"], a, wrong)
+            dns.known["b.example"] = ["127.0.0.2"]
+            a.transport.check_address("b")
+            until(lambda: a.kinds("b") == ["up", "down", "up"], a, b, wrong)
+            assert a.transport.send("b", b"x")
+            until(lambda: b.frames == [b"x"], a, b, wrong)
+            assert a.kinds("unchecked") == ["up"]
+
+
+@pytest.mark.parametrize("answer", [["127.0.0.2", "127.0.0.1"], [], None], ids=["listed", "empty", "failure"])
+def test_a_check_keeps_a_connection_without_evidence(answer, tcp_harness, dns: FakeDns, caplog) -> None:
+    dns.known["b.example"] = ["127.0.0.1"]
+    a, b = tcp_harness.start("a"), tcp_harness.start("b")
+    a.transport.set_peers({"b": named(tcp_harness.address("b"), "b.example")})
+    until(lambda: a.kinds("b") == ["up"], a, b)
+    dns.known = {} if answer is None else {"b.example": answer}
+    before = dns.lookups
+    until(lambda: a.transport.check_address("b") or dns.lookups >= before + 3, a, b)
+    assert a.transport.send("b", b"x")
+    until(lambda: b.frames == [b"x"], a, b)
+    assert a.kinds("b") == ["up"]
+    assert not caplog.records
+
+
+def test_a_hanging_check_delays_no_frame(tcp_harness: TransportHarness, dns: FakeDns) -> None:
+    dns.known["b.example"] = ["127.0.0.1"]
+    a, b = tcp_harness.start("a"), tcp_harness.start("b")
+    a.transport.set_peers({"b": named(tcp_harness.address("b"), "b.example")})
+    until(lambda: a.kinds("b") == ["up"], a, b)
+    dns.answering.clear()
+    a.transport.check_address("b")
+    until(lambda: dns.lookups > 1, a, b)
+    assert a.transport.send("b", b"x")
+    until(lambda: b.frames == [b"x"], a, b)
+    assert dns.threads == {"coord-dns"}
 
 
 def test_every_address_of_a_name_is_tried(tcp_harness: TransportHarness, dns: FakeDns) -> None:

@@ -15,7 +15,9 @@ from coord._backends.control.errors import CommandError
 from coord._backends.control.protocol import TruncatedFrame
 from coord._platform.clock import clock
 from coord._platform.platforms import RESET_MEANS_UNREAD
+from coord.cli.output import zoned_time
 from coord.errors import ErrorKind
+lazy from coord._backends.start_error import StartError, read_start_error
 
 #: Seconds to wait for the next worker to run the member.
 _TAKEOVER_SECONDS = 10.0
@@ -34,6 +36,16 @@ _READS = frozenset(
 _ATOMIC = frozenset(("put", "delete", "delete_keys", "delete_together", "commit", "write_settings", "revoke"))
 #: The remaining operations that change nothing. They can be repeated until their first item has arrived.
 _STREAMS = frozenset(("watch", "snapshot", "move_keys"))
+
+
+class StartFailed(Unreachable):
+    """No member is running in a data directory, because its last start failed."""
+
+    def __init__(self, path: str, failure: StartError) -> None:
+        self.path, self.failure = path, failure
+        #: Follows an article.
+        self.reason = f"member failed to start at {zoned_time(failure.at)}: {failure.error}"
+        super().__init__(f"no node is listening in {path}. Its {self.reason}")
 
 
 def is_shared(path: str) -> bool:
@@ -126,9 +138,12 @@ class MemberConnection(ControlClient):
                     await_catch_up(successor, max(0.0, deadline - clock()))
                 return super()._connect()
             except Unreachable as error:
-                if isinstance(error.__cause__, PermissionError) or clock() >= deadline:
+                if isinstance(error.__cause__, PermissionError):
                     raise
-                if not (was_connected or expects_member(self.path, awaits_restart=self._awaits_restart)):
+                is_expected = was_connected or expects_member(self.path, awaits_restart=self._awaits_restart)
+                if not is_expected or clock() >= deadline:
+                    if failure := read_start_error(self.path):
+                        raise StartFailed(self.path, failure) from error.__cause__
                     raise
             time.sleep(_POLL_SECONDS)
 

@@ -20,6 +20,8 @@ from coord._backends.member import MemberBackend
 from coord._backends.start_error import START_ERROR_FILE, read_start_error, record_start_error
 from coord._consensus.storage import disk
 from coord._consensus.storage.directory import is_locked
+from coord._consensus.storage.holder import recorded_pid
+from coord._platform.files import open_stream
 from coord.cli.connection import takeover
 from coord.cli.diagnostics import doctor
 from coord.cli.diagnostics.checks import ERROR, PASSED, WARNING
@@ -30,7 +32,6 @@ from support.waiting import LONG_WAIT, MAX_WAIT, until
 
 OPTIONS = coord.Options(wal_segment_bytes=64 << 10, session_ttl=200.0, disk_stall_timeout=300.0)
 SETTINGS = {"options": OPTIONS, "registry": None}
-OWNER = "coord", "node"
 
 
 def node(path, name=None, **more):
@@ -201,18 +202,61 @@ def test_the_record_has_no_secret(path):
     assert "hunter2" not in (path / START_ERROR_FILE).read_text()
 
 
-def test_only_a_failure_of_the_directorys_member_is_recorded(path, workdir):
-    for other in ({"name": "other"}, {"group": "other"}):
-        with pytest.raises(coord.IdentityError):
-            start(node(path, **other))
-        fail_to_start(path, OSError("before the identity is compared"), **other)
+def assert_commands_show(path, text):
+    for command in ("status", "leader", "put k 1", "job pause report", "lock run name -- true"):
+        words, _, program = command.partition(" -- ")
+        line = error_line(1, *words.split(), "-d", str(path), *(["--", program] if program else []))
+        assert text in line and "is running" not in line, command
+    [failure] = json.loads(run("status", "-d", str(path), "-o", "json").stdout)["start_errors"]
+    assert failure["error"] == text
+
+
+def assert_a_start_clears_the_error(path):
+    with node(path):
+        assert run("status", "-d", str(path)).returncode == 0
+    for command in ("status", "leader"):
+        line = error_line(1, command, "-d", str(path))
+        assert "failed to start" not in line and "is running" in line
+
+
+@pytest.mark.parametrize("renamed", [{"group": "shop"}, {"name": "other"}], ids=["group", "member"])
+def test_commands_show_the_error_of_a_renamed_group_or_member(path, renamed):
+    with pytest.raises(coord.IdentityError) as raised:
+        start(node(path, **renamed))
+    assert_commands_show(path, str(raised.value))
+    assert_a_start_clears_the_error(path)
+
+
+def test_commands_show_the_error_if_no_file_can_be_created(path, monkeypatch):
+    def without_inodes(name, flags, *arguments, **options):
+        if flags & os.O_CREAT:
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        return open_stream(name, flags, *arguments, **options)
+
+    monkeypatch.setattr(start_error, "open_stream", without_inodes)
+    for text in ("an earlier cause", "no inode is free"):
+        fail_to_start(path, OSError(text))
+    assert not (path / START_ERROR_FILE).exists() and recorded_pid(str(path)) == os.getpid()
+    assert_commands_show(path, "no inode is free")
+    assert_a_start_clears_the_error(path)
+
+
+def test_a_missing_identity_is_recorded(path):
+    (path / "identity").unlink()
+    with pytest.raises(coord.StorageError) as raised:
+        start(node(path))
+    assert read_start_error(str(path)).error == str(raised.value)
+
+
+def test_only_a_failure_that_leaves_no_member_is_recorded(path, workdir):
     for interruption in (KeyboardInterrupt(), coord.ClosedError("stopped")):
         fail_to_start(path, interruption)
     with node(path):
         with pytest.raises(coord.IdentityError, match="in use") as lost_race:
             start(node(path))
         fail_to_start(path, OSError("before the lock is requested"))
-    record_start_error(str(path), *OWNER, lost_race.value)
+        fail_to_start(path, OSError("another group"), group="other")
+    record_start_error(str(path), lost_race.value)
     assert not (path / START_ERROR_FILE).exists()
     (workdir / "empty").mkdir()
     fail_to_start(workdir / "empty", OSError("no identity"))
@@ -235,7 +279,7 @@ def test_a_repeated_error_is_written_once_a_minute(path, monkeypatch):
     monkeypatch.setattr(start_error, "time", clock)
     for now, text, recorded in [(1000, "a", 1000), (1059, "a", 1000), (1060, "a", 1060), (1061, "b", 1061)]:
         clock.time.return_value = now
-        record_start_error(str(path), *OWNER, OSError(text))
+        record_start_error(str(path), OSError(text))
         assert read_start_error(str(path)) == start_error.StartError(recorded, text)
 
 

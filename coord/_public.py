@@ -3,6 +3,7 @@
 from coord._client.watches import Event, Watch
 from coord._consensus.security.keys import Keys
 from coord._coordinator.coordinator import Coordinator
+from coord._coordinator.health import Health
 from coord._entry_points.client import Client, connect
 from coord._entry_points.environment import from_env
 from coord._entry_points.node import Node
@@ -97,6 +98,7 @@ __all__ = [
     "FenceGuard",
     "ForkedError",
     "HandshakeFailed",
+    "Health",
     "HeuristicMixed",
     "Hold",
     "Holder",

@@ -31,7 +31,7 @@ SECTIONS = [
     (
         "Entry points",
         "The methods of `Coordinator` for jobs, locks and other features are on [each topic's page](api.md).",
-        "from_env open connect Node Client Coordinator Status Problem Keys",
+        "from_env open connect Node Client Coordinator Status Health Problem Keys",
     ),
     (
         "Jobs",

@@ -2,10 +2,15 @@
 
 from dataclasses import dataclass
 
+from coord._text.strings import with_advice
+
 
 @dataclass(slots=True, frozen=True)
 class Problem:
-    """Something in the group that needs attention, as listed by `health().problems()` and `coord status`."""
+    """Something in the group that needs attention, as listed by `health().problems()` and `coord status`.
+
+    `str(problem)` is one line with the kind, the name, the text and the remedy, as in the log.
+    """
 
     #: One of the kinds in docs/operations/troubleshooting.md, such as "failing" or "member down".
     kind: str
@@ -19,3 +24,6 @@ class Problem:
     severity: str
     #: Whose state the problem describes: "process", "host" or "group".
     scope: str
+
+    def __str__(self) -> str:
+        return " ".join(f"{self.kind}: {self.name}: {with_advice(self.text, self.remedy)}".splitlines())

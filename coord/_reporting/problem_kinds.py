@@ -3,6 +3,8 @@
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 
+from coord._text.strings import with_advice
+
 #: A report or a log has at most this many problems.
 LISTED_MAX = 50
 
@@ -75,6 +77,5 @@ class Problem(NamedTuple):
 
     @property
     def advice(self) -> str:
-        """The text, followed by the remedy. The text may end with an application's message, without a full stop."""
-        separator = " " if self.text.endswith((".", "!", "?")) else ". "
-        return self.text + separator + self.remedy if self.remedy else self.text
+        """The text, followed by the remedy."""
+        return with_advice(self.text, self.remedy)

@@ -12,6 +12,12 @@ def common_prefix(strings: Collection[str]) -> str:
     return next((first[:index] for index, character in enumerate(first) if character != last[index]), first)
 
 
+def with_advice(text: str, advice: str) -> str:
+    """Return `text`, followed by any `advice`. The text may end with an application's message, without a full stop."""
+    separator = " " if text.endswith((".", "!", "?")) else ". "
+    return text + separator + advice if advice else text
+
+
 def plain[T](value: T) -> T:
     """Convert an instance of a `str` subclass to a plain `str`. Return any other value unchanged.
 

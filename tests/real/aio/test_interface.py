@@ -87,7 +87,7 @@ def test_every_class_with_methods_has_an_async_form(pairs) -> None:
         if inspect.isclass(thing) and not issubclass(thing, Exception | tuple | coord.Coordinator)
         if any(not attribute.startswith("_") for attribute, _ in inspect.getmembers(thing, inspect.isfunction))
     }
-    assert classes - shared - {"Job"} == pairs.keys() - {"Coordinator", "Health"}
+    assert classes - shared - {"Job"} == pairs.keys() - {"Coordinator"}
     assert pairs.keys() | {"AsyncJob"} <= set(coord.aio.__all__)
 
 

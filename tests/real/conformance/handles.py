@@ -5,14 +5,13 @@ import inspect
 
 import coord
 import coord.aio
-from coord._coordinator.health import Health
 
 #: Public classes that no coordinator creates.
 NOT_HANDLES = {"FenceGuard", "Keys", "MarkableParticipant", "Participant"}
 
 
 def handle_classes():
-    found = [Health, *(getattr(module, name) for module in (coord, coord.aio) for name in module.__all__)]
+    found = [getattr(module, name) for module in (coord, coord.aio) for name in module.__all__]
     return [
         kind
         for kind in found

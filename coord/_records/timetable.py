@@ -27,6 +27,9 @@ SCHEDULES = "coord/schedule/"
 #: Each process that runs schedules has ephemeral keys under this prefix: see `serving_key`. Their values list the keys
 #: of its schedules, without the prefix SCHEDULES.
 SERVING = "coord/serving/"
+#: Like SERVING, with the names of the schedules and sets that a process declares, while no process serves them.
+#: The permission `write=coord/once` includes this prefix.
+UNSERVED = "coord/once-unserved/"
 #: Separates the owner from the page number in such a key.
 _PAGE_MARK = "~+"
 
@@ -192,14 +195,14 @@ def _shared_timetable(when: str | float, tz: str) -> Timetable:
     return Timetable(when, tz)
 
 
-def serving_key(owner: str, page: int) -> str:
-    """Return the config key with part number `page`, from 0, of the schedules that a session's owner serves."""
-    return f"{SERVING}{owner}{_PAGE_MARK}{page}" if page else SERVING + owner
+def serving_key(owner: str, page: int, prefix: str = SERVING) -> str:
+    """Return the config key with part number `page`, from 0, of the schedules that a session's owner announces."""
+    return f"{prefix}{owner}{_PAGE_MARK}{page}" if page else prefix + owner
 
 
-def serving_owner(key: str) -> str:
+def serving_owner(key: str, prefix: str = SERVING) -> str:
     """Return the owner whose schedules the config key `key` lists."""
-    return key.removeprefix(SERVING).partition(_PAGE_MARK)[0]
+    return key.removeprefix(prefix).partition(_PAGE_MARK)[0]
 
 
 def period_key(due: float) -> str:

@@ -11,7 +11,7 @@ from coord._records.job_attempts import Attempt
 from coord._records.job_pause import Pause
 from coord._records.job_record import DONE, FAILED, RUNNING
 from coord._records.job_summary import INTERRUPTED, PAUSED, JobSummary, KeyCounts
-from coord._records.timetable import SERVING, wait_limit
+from coord._records.timetable import SERVING, UNSERVED, serving_owner, wait_limit
 from coord._text.strings import first_line
 
 #: A schedule is shown as overdue only after this many seconds, because every run starts slightly after its due time.
@@ -40,6 +40,8 @@ class JobStatus:
     pause: Pause | None = None
     #: The live workers that serve the schedule.
     workers: list[str] = field(default_factory=list)
+    #: The processes that declare the schedule or set, and have found that no process serves it.
+    declared_by: list[str] = field(default_factory=list)
     #: The newest first.
     attempts: list[Attempt] = field(default_factory=list)
     #: Only for a schedule set. Its attempts are the latest ones of its items.
@@ -58,6 +60,11 @@ class JobStatus:
         """The recent results, if the job's keys are identifiers."""
         return self.summary.keys if self.summary else None
 
+    @property
+    def is_only_declared(self) -> bool:
+        """Whether a process declares the job as a schedule or set, but it has neither a worker nor a timetable."""
+        return self.state == "idle" and bool(self.declared_by) and not self.workers
+
 
 def with_states(
     known: dict[str, JobStatus],
@@ -66,8 +73,12 @@ def with_states(
     serving: Iterable[tuple[str, object]],
     now: float,
     sets: Iterable[set_summary.SetSummary] = (),
+    unserved: Iterable[tuple[str, object]] = (),
 ) -> dict[str, JobStatus]:
-    """Complete the status of the jobs that have runs, and add the others. `serving` has the items under SERVING."""
+    """Complete the status of the jobs that have runs, and add the others.
+
+    `serving` and `unserved` have the items under SERVING and UNSERVED.
+    """
     jobs = defaultdict(JobStatus, known)
     for pause in pauses:
         jobs[pause.name].pause = pause
@@ -75,6 +86,9 @@ def with_states(
         jobs[schedule.name].schedule = schedule
     for summary in sets:
         jobs[summary.name].set = summary
+    for path, value in unserved:
+        for name in schedule_summary.declared_in(value):
+            jobs[name].declared_by.append(shown(serving_owner(path, UNSERVED)))
     workers = workers_in(serving)
     for name, job in jobs.items():
         job.workers = workers.get(name, [])
@@ -121,8 +135,9 @@ def _state(job: JobStatus, now: float) -> str:
 
 
 def state_of(job: JobStatus) -> str:
-    """Return the state that `coord job ls` shows, or "unserved" for a waiting schedule that has no live worker."""
-    return "unserved" if job.state in ("overdue", "waiting", "scheduled") and not job.workers else job.state
+    """Return the job's state, or "unserved" for a waiting schedule that has no live worker."""
+    is_waiting = job.is_only_declared or job.state in ("overdue", "waiting", "scheduled")
+    return "unserved" if is_waiting and not job.workers else job.state
 
 
 def last_error(job: JobStatus) -> str:

@@ -14,6 +14,7 @@ from itertools import islice
 from coord._client.loop import Loop
 from coord._logs.logs import Log
 from coord._records.job_pause import last_pauses
+from coord._records.timetable import UNSERVED
 from coord._reporting.episodes import Episodes
 from coord._reporting.facts import BackendName, Facts
 from coord._reporting.failure_rows import read_cancelled_runs, read_failures, with_failures
@@ -178,7 +179,8 @@ def _indexed_jobs(copy: IndexedState, now: float) -> dict[str, JobStatus]:
     index = copy.schedule_index
     summaries, schedules, pauses, sets = index.overview(job_summaries(copy, now), now)
     jobs = {summary.name: JobStatus(summary=summary) for summary in summaries}
-    jobs = with_states(jobs, last_pauses(pauses).values(), schedules, index.serving(), now, sets.values())
+    serving, unserved = index.serving(), index.serving(UNSERVED)
+    jobs = with_states(jobs, last_pauses(pauses).values(), schedules, serving, now, sets.values(), unserved)
     # Only the latest attempt shows whether a failed run is retried. The log has no room for further jobs.
     for job in islice((job for job in jobs.values() if job.state == "failing"), LISTED_MAX):
         failed = next(iter(job.items.values()), job)

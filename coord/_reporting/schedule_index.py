@@ -139,9 +139,9 @@ class ScheduleIndex:
         """Return every stored pause, even if it is over."""
         return self._pauses.decode(list(filter(is_pause_path, self._keys(RETRY_DELAYS))), complete)
 
-    def serving(self) -> list[tuple[str, object]]:
-        """Return one item under SERVING for each distinct value. The workers of one release have equal values."""
-        keys = {self._store.value(key): key for key in self._keys(SERVING)}
+    def serving(self, prefix: str = SERVING) -> list[tuple[str, object]]:
+        """Return one item under `prefix` for each distinct value. The workers of one release have equal values."""
+        keys = {self._store.value(key): key for key in self._keys(prefix)}
         return [(key, _value(encoded)) for encoded, key in keys.items()]
 
     def _keys(self, prefix: str) -> Iterator[str]:

@@ -41,6 +41,7 @@ def stored_problems(
     jobs = HistoryCache().list_jobs(ConfigSource(machine.store, partial(job_holders, copy)))
     for job in jobs.values():
         job.workers = [worker for worker in job.workers if worker in live]
+        job.declared_by = [process for process in job.declared_by if process in live]
     owners = {shown(session.owner) for session in machine.sessions.values()}
     facts = replace(
         work_facts(copy),

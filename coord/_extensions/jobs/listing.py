@@ -27,7 +27,7 @@ from coord._records.schedule_summary import (
     summarize_schedules,
     without_removed,
 )
-from coord._records.timetable import SCHEDULES, SERVING, serving_owner
+from coord._records.timetable import SCHEDULES, SERVING, UNSERVED, serving_owner
 from coord._reporting.job_status import ActiveRun, JobStatus, item_status, with_states, workers_in
 from coord.errors import CoordError
 
@@ -117,7 +117,10 @@ def statuses_of(store: JobSource, only: str | None, runs: dict[str, JobRuns]) ->
     pauses = set_summary.without_parts(
         pauses_of(store, only)
     )  # unlike `overview_of`, this raises if they cannot be read
-    jobs = with_states(jobs, pauses, overview.schedules, serving, now, sets.values())
+    unserved = [
+        (path, [one for one in declared_in(value) if only in (None, one)]) for path, value in store.items(UNSERVED)
+    ]
+    jobs = with_states(jobs, pauses, overview.schedules, serving, now, sets.values(), unserved)
     for name, summary in sets.items():
         started = (item.run for item in summary.items.values() if item.run)
         latest = nlargest(_SET_ATTEMPTS_MAX, started, key=attrgetter("began"))

@@ -193,10 +193,11 @@ def remove(store: JobStore, name: str) -> None:
     entries = [entry for prefix in (RETRY_DELAYS, SCHEDULES, RECORDS) for entry in entries_of(store, prefix, name)]
     # A stale timetable is not listed, but would still catch up on a missed run if it were declared again.
     job = list_jobs(store, name).get(name, JobStatus()) if entries else find_job(store, name)
-    if job.workers:
+    # A schedule that has never been served has nothing to delete, and would still be listed.
+    if workers := job.workers or ([] if entries or job.set else job.declared_by):
         raise CoordError(
             f"Job {shown_job(name)} was not removed, because these workers still declare it: "
-            f"{', '.join(job.workers[:5])}. Remove the schedule from the code and deploy first. To stop the job until "
+            f"{', '.join(workers[:5])}. Remove the schedule from the code and deploy first. To stop the job until "
             "then, pause it." + (" To remove one item, pass --item." if job.set else "")
         )
     if (job.summary and job.summary.state == RUNNING) or (job.set and job.set.counts[RUNNING]):

@@ -28,7 +28,7 @@ from coord._features.config.followed import DENIED_SECONDS, RETRY_SECONDS, Backo
 from coord._logs.logs import Log
 from coord._logs.warn_once import WarnOnce
 from coord._records.schedule_summary import declared_in
-from coord._records.timetable import serving_key, serving_owner
+from coord._records.timetable import SERVING, serving_key, serving_owner
 from coord.errors import AuthenticationError, CoordError, ErrorKind, QuotaExceeded, kind_of
 
 _log = Log("coord.jobs")
@@ -93,13 +93,18 @@ class HeldLocks:
 
 
 class Announcer:
-    """Keeps this process's SERVING keys up to date, with one write in flight at a time.
+    """Keeps this process's SERVING or UNSERVED keys up to date, with one write in flight at a time.
 
     A definition stays in the key to which it was first added, so readers never miss it while other keys change.
     """
 
     def __init__(
-        self, caller: Caller, loop: Loop, wanted: Callable[[], Mapping[str, int | None]], settled: Callable[[], None]
+        self,
+        caller: Caller,
+        loop: Loop,
+        wanted: Callable[[], Mapping[str, int | None]],
+        settled: Callable[[], None] = lambda: None,
+        prefix: str = SERVING,
     ) -> None:
         """Create the announcer.
 
@@ -107,6 +112,7 @@ class Announcer:
         settled: called when the keys have become up to date.
         """
         self._caller, self._loop, self._wanted, self._settled = caller, loop, wanted, settled
+        self._prefix = prefix
         self._page_bytes = min(_PAGE_BYTES, caller.options.max_value_bytes // 2)
         #: The definitions in each key, by the key's number.
         self._pages: list[list[str]] = []
@@ -160,7 +166,7 @@ class Announcer:
                 yield number, _page_value(page, wanted)
 
     def _write(self, number: int, value: list[Any] | None) -> None:
-        loop, key = self._loop, serving_key(self._caller.owner, number)
+        loop, key = self._loop, serving_key(self._caller.owner, number, self._prefix)
 
         def done(reply: Any) -> None:
             self._in_flight = self._is_denied = False
@@ -193,6 +199,8 @@ class Announcer:
             return
         self._backoff.failed(error, self._loop.clock())
         self._is_denied = isinstance(error, AuthenticationError)
+        if self._prefix != SERVING:
+            return  # the log already has a warning about the unserved schedules
         is_lasting = self._is_denied or isinstance(error, QuotaExceeded)
         if is_lasting and self._caller.stop_phase is StopPhase.RUNNING and self._warning.is_first():
             _log.warning("Other processes cannot see that %s runs schedules: %s", self._loop.name, error)

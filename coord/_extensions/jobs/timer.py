@@ -44,7 +44,7 @@ from coord._features.locks.hold import Hold
 from coord._logs.logs import Log
 from coord._records.job_items import ANNOUNCED
 from coord._records.job_trigger import TRIGGERS, Trigger, read_trigger, triggered_job
-from coord._records.timetable import SERVING, period_key
+from coord._records.timetable import SERVING, UNSERVED, period_key
 from coord._records.work import Work
 from coord.errors import CoordError
 
@@ -136,6 +136,9 @@ class Timer:
         self._undeclared = UndeclaredTimetables(caller, loop, self._roster)
         self._startup_log = StartupLog()
         self._announcer = Announcer(caller, loop, self._announcement, self._withdrawals.update)
+        #: The result of `Serving.unserved` that other processes should see.
+        self._unserved: list[Work] = []
+        self._unserved_announcer = Announcer(caller, loop, self._unserved_announcement, prefix=UNSERVED)
         self._followed = {
             prefix: Followed(caller, loop, prefix, partial(self._on_change, prefix), loss)
             for prefix, loss in (
@@ -324,6 +327,16 @@ class Timer:
             for name, schedule in self._served().items()
         }
 
+    def _unserved_announcement(self) -> dict[str, int | None]:
+        return {work.name: NO_PENALTY for work in self._unserved if work.kind == "schedule"}
+
+    def _announce_unserved(self) -> None:
+        """Publish the unserved schedules, because the group has no other trace of one that has never been served."""
+        if self._unserved is not self._serving.unserved:
+            self._unserved = self._serving.unserved
+            self._unserved_announcer.invalidate()
+        self._unserved_announcer.update()
+
     def _announce(self) -> None:
         self._announcer.invalidate()
         self._announcer.update()
@@ -347,6 +360,7 @@ class Timer:
             return
         self._recheck_unready()
         self._keep_subscribed()
+        self._announce_unserved()
         self._tick()
         self._report_long_runs()
         self._differences.report(self._loop.clock())

@@ -19,17 +19,21 @@ from coord.cli.output import RED, YELLOW, table, zoned_time
 
 #: `coord job show` prints this many of the latest attempts, and this many of the latest unsuccessful ones.
 _ATTEMPTS_SHOWN = 5
-_COLOURS = {PAUSED: YELLOW, "failing": RED, "overdue": RED}
+_COLOURS = {PAUSED: YELLOW, "failing": RED, "overdue": RED, "unserved": RED}
 
 
 def title(name: str) -> str:
     return f"{set_of(name)} item {item_of(name)!r}" if item_of(name) else name
 
 
+def _state(job: JobStatus) -> str:
+    return "unserved" if job.is_only_declared else job.state
+
+
 def as_json(name: str, job: JobStatus, attempts_max: int | None = None) -> dict[str, Any]:
     return {
         "name": name,
-        "state": job.state,
+        "state": _state(job),
         "schedule": job.schedule and job.schedule._asdict(),
         "pause": job.pause and job.pause.as_json(),
         "workers": job.workers,
@@ -44,9 +48,9 @@ def job_table(jobs: dict[str, JobStatus]) -> list[str]:
     retries = {name: f"in {math.ceil(at - now)} s" for name, job in jobs.items() if (at := retry_time(job, now))}
     for name, job in jobs.items():
         last = next(([_result(one), zoned_time(one.began), _took(one)] for one in job.attempts), ["-"] * 3)
-        workers = str(len(job.workers)) if job.schedule or job.set else "-"
+        workers = str(len(job.workers)) if job.schedule or job.set or job.declared_by else "-"
         schedule = [_next_due(job) if job.schedule else "-", workers]
-        rows.append([name, job.state, *last, *schedule, *([retries.get(name, "-")] if retries else [])])
+        rows.append([name, _state(job), *last, *schedule, *([retries.get(name, "-")] if retries else [])])
     header = "NAME", "STATE", "RESULT", "STARTED", "TOOK", "NEXT", "WORKERS", *(["RETRY"] if retries else [])
     if any(job.set for job in jobs.values()):
         header = *header, "ITEMS"
@@ -61,7 +65,7 @@ def job_table(jobs: dict[str, JobStatus]) -> list[str]:
 
 def job_lines(name: str, job: JobStatus) -> Iterator[str]:
     yield f"job:       {title(name)}"
-    yield f"state:     {job.state}"
+    yield f"state:     {_state(job)}"
     if (run := job.summary) is not None and run.state == RUNNING and not run.key and job.set is None:
         yield f"running:   in {run.by} since {zoned_time(run.began)}, without a record"
     if (pause := job.pause) is not None:

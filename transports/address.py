@@ -222,6 +222,8 @@ def explain_bind(bind: Address, field: str, number: int | None, why: str) -> str
         return (
             f"{field}: another process listens on {bind.text}; stop that process, or choose another address, "
             f"for example {endpoint_of(bind.host or '127.0.0.1', 7402 if bind.port == 7401 else 7401)}"
+        ) + (
+            ". An outgoing connection may be using this ephemeral port instead" if is_ephemeral_port(bind.port) else ""
         )
     if number in (errno.EADDRNOTAVAIL, errno.ENODEV):
         return (

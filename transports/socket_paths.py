@@ -112,6 +112,6 @@ def _directory_of_user(directory: str, name: str) -> str:
     most = IPC_PATH_BYTES_MAX - _SUFFIX_BYTES - len(name) - 1
     raise ConfigurationError(
         f"Cannot create a socket in data_dir {directory!r}: its path is too long, or its file system does not support "
-        f"sockets. The fallback location for {name} is also unusable: {why}. Use a data_dir of at most {most} bytes "
-        "on a local disk."
+        f"sockets. The fallback location for {name} is also unusable: {why}. Move the directory, with any data, to "
+        f"a path of at most {most} bytes on a local disk."
     )

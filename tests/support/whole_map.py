@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from coord._features.config.own_keys import OWN_PREFIX
+from coord._consensus.names import OWN_PREFIX
 
 
 def all_items(config, **consistency) -> dict[str, Any]:

@@ -10,9 +10,9 @@ from typing import Any, NamedTuple
 
 from coord._consensus.machine.commands import check_key
 from coord._consensus.machine.values import Value, decode_value, encode_value
+from coord._consensus.names import OWN_PREFIX
 from coord._features.calls.caller import Caller
 from coord._features.config.json_values import read_value, to_json, type_name
-from coord._features.config.own_keys import OWN_PREFIX
 from coord._features.config.settings import Setting, is_setting, read_settings
 from coord._features.config.settings_writes import write_settings
 from coord.errors import Conflict

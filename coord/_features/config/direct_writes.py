@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 
+from coord._consensus.names import OWN_PREFIX
 from coord._features.calls.caller import Caller
-from coord._features.config.own_keys import OWN_PREFIX
 from coord._features.running.enclosing import enclosing_works
 
 

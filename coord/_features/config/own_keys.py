@@ -2,8 +2,6 @@
 
 from coord._consensus.names import OWN_PREFIX
 
-__all__ = ["OWN_PREFIX", "omitted_under"]
-
 
 def omitted_under(prefix: str) -> tuple[str, ...]:
     """Return the prefixes that the application's listing of `prefix` omits: coord's own, unless `prefix` names it."""

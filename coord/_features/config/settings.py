@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple, Protocol, runtime_checkable
 
-from coord._features.config.own_keys import OWN_PREFIX
+from coord._consensus.names import OWN_PREFIX
 
 if TYPE_CHECKING:
     from coord._client.view import ConfigReader

@@ -6,8 +6,8 @@ from json import JSONDecodeError, detect_encoding
 
 from coord._consensus.machine.commands import check_key
 from coord._consensus.machine.values import encode_value
+from coord._consensus.names import OWN_PREFIX
 from coord._features.config.json_values import read_value, to_json
-from coord._features.config.own_keys import OWN_PREFIX
 from coord._features.config.settings import is_setting
 from coord.errors import CoordError
 from coord.options import VALUE_BYTES_MAX

@@ -5,7 +5,8 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from coord._backends.control.client import ControlClient
 from coord._backends.control.errors import USAGE, CommandError
-from coord._features.config.own_keys import OWN_PREFIX, omitted_under
+from coord._consensus.names import OWN_PREFIX
+from coord._features.config.own_keys import omitted_under
 from coord.cli.connection.selection import selected
 from coord.cli.data.reading import confirm
 from coord.cli.output import complain, printable, report

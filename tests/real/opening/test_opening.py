@@ -446,7 +446,7 @@ def test_an_unsafe_directory_for_short_sockets_is_rejected(directory: Path, monk
     for prepare in (_keep, _file, _link):
         prepare(taken)
         with pytest.raises(
-            coord.ConfigurationError, match=r"not a private directory owned by this user\. Use a data_dir of at most 9"
+            coord.ConfigurationError, match=r"not a private directory owned by this user\. Move .* of at most 9"
         ):
             attach_address(deep)
     monkeypatch.setattr(socket_paths, "_USER_DIRECTORY", str(directory / "absent" / "taken"))

@@ -111,10 +111,14 @@ def _from_metrics(code, body):
     return Answer("\n".join(f"{kind}:" for kind in kinds), code=code)
 
 
+def _is_diagnosis(finding):
+    # A part that was not checked does not count.
+    return finding["mark"] not in ("ok", "skipped") and finding["check"] != "coverage"
+
+
 def _from_doctor(done):
     findings = json.loads(done.stdout or "{}").get("findings", [])
-    # A part that was not checked does not count as a diagnosis.
-    lines = [f"{one['found']} {one['fix']}" for one in findings if one["mark"] != "ok" and one["check"] != "coverage"]
+    lines = [f"{one['found']} {one['fix']}" for one in findings if _is_diagnosis(one)]
     unchecked = [{"what": one["found"]} for one in findings if "not checked:" in one["found"]]
     return Answer("\n".join([*lines, done.stderr]), unchecked=unchecked, code=done.returncode)
 

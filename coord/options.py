@@ -91,9 +91,8 @@ class Options:
     #: locks and elections sooner, lower `session_ttl`.
     election_timeout: _SecondsRange = _default((1.5, 3.0))
     #: Seconds after which an unresponsive process loses its locks, leaderships and ephemeral keys. Default: 10.
-    #: Maximum: 300. For a member, it must be at least twice the maximum `election_timeout`, so that a leader change
-    #: alone does not suspend sessions. Add 2 s to allow for a pause. A client may use a shorter TTL for faster
-    #: failover.
+    #: Maximum: 300. At twice the maximum `election_timeout` or more, a leader change alone does not suspend sessions.
+    #: Add 2 s to allow for a pause. A shorter TTL gives faster failover, but a `Node` on a thread rejects it.
     session_ttl: _Seconds = _default(10.0)
     #: Seconds for which a suspended session waits for an unresponsive group before it is abandoned. Default: 45. Its
     #: locks do not count as held during this time. 0 abandons the session as soon as the lease expires.
@@ -403,7 +402,7 @@ def check_member(options: Options) -> Options:
 
 
 def for_member(options: Options) -> Options:
-    """Derive the options for a host's shared member from the `options` of its client processes."""
+    """Derive the options for a machine's shared member from the `options` of its client processes."""
     return replace(options, session_ttl=max(options.session_ttl, _member_ttl(options)))
 
 

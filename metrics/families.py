@@ -203,7 +203,10 @@ _MEMBER_COUNTERS: _Counted = {
 
 #: Counters of application activity, in the process of a member or a client.
 _ACTIVITY_COUNTERS: _Counted = {
-    "coord_hook_errors": (_counter("Exceptions in election hooks and shard functions."), lambda c: c.hook_errors),
+    "coord_hook_errors": (
+        _counter("Exceptions in leader functions, election callbacks and shard functions."),
+        lambda c: c.hook_errors,
+    ),
     "coord_jobs": (_counter("Job calls on this node, by outcome.", "result"), lambda c: c.jobs),
     "coord_txn": (_counter("Transactions with participants, by outcome.", "result"), lambda c: c.transactions),
     "coord_lock_cache_events": (
@@ -284,7 +287,9 @@ FAMILIES: dict[str, Family] = {
     "coord_election_leader_changes": _named(
         ELECTION, "counter", "Number of times a process on this node became the election's leader."
     ),
-    "coord_election_hook_errors": _named(ELECTION, "counter", "Exceptions in the election's hooks on this node."),
+    "coord_election_hook_errors": _named(
+        ELECTION, "counter", "Exceptions in this node's leader function and election callbacks."
+    ),
     "coord_named_lock_holders": _named(LOCK, "gauge", "Number of lock holders on this node.", merge=operator.add),
     "coord_named_lock_waiters": _named(LOCK, "gauge", "Number of lock waiters on this node.", merge=operator.add),
     # Processes report the time of the grant, so that they need not report again as the hold ages.

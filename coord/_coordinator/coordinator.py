@@ -139,11 +139,11 @@ class Coordinator:
     def stop(self, timeout: float | timedelta | None = None) -> None:
         """Finish the running work, end the session and close all connections. Idempotent.
 
-        First, `stopping` is set for leader hooks and shard functions, and no more jobs start. Once that work has
+        First, `stopping` is set for leader and shard functions, and no more jobs start. Once that work has
         finished, the holds of open `with` blocks and `locked` functions are marked as lost, and each lock is released
         when its block ends. If any work remains, the session is left to expire, with all its locks and ephemeral keys.
         A member that runs in this process then transfers its leadership and stops. With `coord.open`, another process
-        on the host takes over the member. With `voters=`, stopping the last process on a host also removes the member
+        on the machine takes over the member. With `voters=`, stopping a machine's last process also removes the member
         from the group.
 
         timeout: how many seconds to wait for all of that work and those blocks. The call returns at most about a
@@ -360,7 +360,7 @@ class Coordinator:
 
         name: a name that exceeds 255 bytes in UTF-8 or is invalid Unicode is replaced by its start and a digest.
             `locks`, `locked` and `coord lock` shorten it in the same way. `Lock.name`, `Hold.name`, sequencers, the
-            dashboard and `coord lock ls` show the shortened name, which refers to the same lock.
+            status page and `coord lock ls` show the shortened name, which refers to the same lock.
         shared: take a shared lock, which admits other shared holders but no exclusive holder. The request queues behind
             any exclusive request that is already waiting.
         permits: the number of concurrent holders, as in a semaphore. Each holder gets a numbered slot with its own
@@ -376,11 +376,11 @@ class Coordinator:
         ttl: the hold expires after this many seconds (at least 0.1) unless you call `hold.renew()`. Like every hold,
             it also ends when the session ends. To survive a longer loss of connectivity, raise `session_ttl` too.
         cached: keep an uncontended lock for up to a second after its release, so that this process can acquire it
-            again without the network, and with the same token. Another request recalls it. If this host is lost
+            again without the network, and with the same token. Another request recalls it. If this machine is lost
             meanwhile, other callers wait as if the lock had been held. Cannot be combined with `permits` or `ttl`.
         metric_label: the value of the `name` label in this lock's metrics, such as "customer/*". Defaults to the lock's
-            name. Set it if the name contains an id or private data. The dashboard and the log still show the full name,
-            so if a name would contain a secret, such as an API token, use a hash of the secret instead.
+            name. Set it if the name contains an id or private data. The status page and the log still show the full
+            name, so if a name would contain a secret, such as an API token, use a hash of the secret instead.
         until_commit: with the Django plugin, keep an exclusive lock that is released inside `atomic()` until that
             transaction ends. Meanwhile, the same thread can acquire the lock again, and gets the same hold. Pass False
             for a lock that protects no rows. A shared lock, a semaphore or an async block is never kept, and logs one
@@ -529,7 +529,8 @@ class Coordinator:
 
         The other arguments are the same as for `lock`. A call raises LockLost if the lock was lost while it ran. Raises
         TypeError for a coroutine or generator function, or if the function returns an awaitable or a generator. It also
-        raises TypeError above a route, task, schedule, hook or `contextmanager`, and for a name such as "c/{customer}".
+        raises TypeError above a route, task, schedule, leader function or `contextmanager`, and for a name such as
+        "c/{customer}".
         """
         return locked(self._caller, name, on_busy=on_busy, **options_in(LockOptions, locals()))
 
@@ -666,7 +667,7 @@ class Coordinator:
             shorter than the period.
         immediately: if the group has not seen this name with this `when` and `tz`, run the job now for its latest due
             time, regardless of `grace` and `jitter`. This happens once for the group, not at each start of a worker. It
-            happens again if the stored timetable has expired, but does not repeat a due time that is recorded as done.
+            happens again if the stored schedule has expired, but does not repeat a due time that is recorded as done.
         replace: replace this process's schedule with the same name, if there is one. A run in progress finishes.
 
         In a cron expression, a step restarts with its field, so a step that exceeds the field, as in `*/90 * * * *` or
@@ -677,7 +678,7 @@ class Coordinator:
         a day must match both. For the first Monday, use `0 9 * * MON#1`.
 
         Declaring a name again needs `replace=True`, because a loop would otherwise keep only its last function. There
-        are two exceptions, both for the same timetable. You may pass the very same function again, or a `partial` of it
+        are two exceptions, both for the same due times. You may pass the very same function again, or a `partial` of it
         with equal arguments. In a test, in a notebook, or when its module is executed again, a function also replaces
         one with the same name and source file. To run a function on two schedules, register the undecorated function
         under two names.
@@ -704,7 +705,7 @@ class Coordinator:
         immediately: bool = False,
         replace: bool = False,
     ) -> Callable[[Callable[..., object]], ScheduleSet]:
-        """Decorate a function to run for each item of a set. The items and their timetables are stored in the group.
+        """Decorate a function to run for each item of a set. The items and their schedules are stored in the group.
 
         Does not block. The function receives the item, and also `due` and `hold` if it has such parameters. Each item
         is a job of its own, to which the options of `schedule` apply.
@@ -724,7 +725,7 @@ class Coordinator:
         """Withdraw this process's schedule `name`, and return whether it existed. Does not block.
 
         A run in progress finishes, and other processes that declare the schedule continue to run it. When the last
-        serving process withdraws it, the group deletes the timetable, so the job does not become overdue. The job's
+        serving process withdraws it, the group deletes the schedule, so the job does not become overdue. The job's
         records and its pause remain. If `name` is a schedule set, its items remain too.
 
         Raises ConfigurationError if `name` is not a valid job name.
@@ -814,7 +815,7 @@ class Coordinator:
 
         The first call starts a campaign, unless the process already has a candidate, and waits up to 5 s for a leader
         to be elected. That campaign yields to any other candidate of this coordinator when no call is running. Calls
-        that keep a hook, `run` or `lead` waiting for 5 s are signalled, as in a transfer.
+        that keep a leader function, `run` or `lead` waiting for 5 s are signalled, as in a transfer.
 
         Below `schedule`, `schedule_set` or `once`, the job runs in the leader, which must therefore declare and serve
         it. Another process uses no attempt, and leaves the run to the current or next leader. A manual run there has
@@ -823,7 +824,8 @@ class Coordinator:
         just as a triggered run starts, that run fails.
 
         In a process that does not serve, a manual run campaigns only for that call. The same applies in a process that
-        has hooks for the election but has not volunteered, and scheduled runs do not campaign there at all.
+        has a leader function or callbacks for the election but has not volunteered, and scheduled runs do not campaign
+        there at all.
 
         The job cannot see this decorator if one in between does not use `functools.wraps`, so a skipped call then
         raises NotHeld.
@@ -841,15 +843,16 @@ class Coordinator:
         All processes of a group share this election, so give the loop of another service its own `election`.
 
         Raises TypeError for an async function, and for a function without a parameter, a `yield` or an `on_revoked`
-        hook. Raises ConfigurationError for a second function, with the exceptions of `Election.on_elected`.
+        callback. Raises ConfigurationError for a second function, with the exceptions of `Election.on_elected`.
         """
         return elections.on_leader(self._caller, fn)
 
     def wrap_work(self, wrapper: Wrapper) -> Wrapper:
         """Run all background work inside the context manager that `wrapper(work)` returns. Returns `wrapper`.
 
-        Background work is each scheduled or triggered run, election hook and shard function. `work` is a `Work`.
-        Functions that the application calls itself, as with `once` or `Election.run`, are not wrapped.
+        Background work is each scheduled or triggered run, leader function, election callback and shard function.
+        `work` is a `Work`. Functions that the application calls itself, as with `once` or `Election.run`, are not
+        wrapped.
 
         The context manager is entered in the thread or task that runs the function, and receives the function's
         exception, but cannot suppress it. coord logs that exception before the context manager exits. If the wrapper

@@ -104,9 +104,9 @@ class Health(ABC):
         return None  # a client switches to another member by itself
 
     def report(self) -> str:
-        """Return the data for the dashboard as JSON.
+        """Return the data for the admin page as JSON.
 
-        The dashboard lists and searches up to 10,000 jobs. Other tables have at most 200 rows, or fewer if the report
+        The page lists and searches up to 10,000 jobs. Other tables have at most 200 rows, or fewer if the report
         would exceed `max_frame_bytes`. The locks of shard items are not listed. A spare returns the report of the
         member that it is attached to. `keys` and `key_count` omit coord's own keys, which `own_key_count` counts.
 

@@ -92,7 +92,7 @@ class Client(Coordinator):
         metrics: int | str | None = None,
         serve: bool | None = None,
     ) -> None:
-        """Create a client without connecting it.
+        """Create a client without connecting it. `coord.from_env` describes the arguments that are not listed here.
 
         addresses: the addresses at which this client can reach members. One is enough, because the client discovers
             the others. The client picks one address at random as its preferred member, or an "ipc:" address if there is
@@ -101,21 +101,18 @@ class Client(Coordinator):
             addresses of HOST, and resolves the name again whenever the client needs another member. A string such as
             "etcd://10.0.0.5:2379,10.0.0.6:2379" connects to an etcd cluster, and
             "postgresql://USER:PASSWORD@HOST/DATABASE" stores the group in PostgreSQL.
-        group: the group's name.
         name: the name that identifies this client to other processes: 1 to 54 printable ASCII characters, without
             spaces or "~". Several clients may share a name. Defaults to the host name and the process id.
-        options: see `coord.Options`. A client uses the options for sessions, timeouts and its own pending requests.
         cache: key prefixes to cache. The client reads these keys from a local copy, which the attached member keeps up
             to date. The cache reflects everything that this client has written or read under the prefix, but may
             otherwise lag slightly behind uncached reads.
         keys: this process's CURVE key and the members' public keys, if the group uses them. See `coord.Keys`.
         home: which member to attach to. "leader" selects the leader, which saves one network hop per write. "any"
             selects an "ipc:" address if `addresses` lists one, and otherwise any member, to spread the load.
-        registry: a prometheus_client registry, such as `prometheus_client.REGISTRY`, for the metrics of this client's
-            writes, locks, jobs and elections. The `node` label is set to `name`. None disables metrics.
-        metrics: the port, or "address:port", on which to serve metrics and health checks. See `coord.metrics.http`.
-            If the port is in use, the start fails with ConfigurationError.
-        serve: whether this process runs schedules, leader hooks and shard functions, as for `coord.open`.
+        registry: pass a registry, such as `prometheus_client.REGISTRY`, to get the metrics of this client's writes,
+            locks, jobs and elections. The `node` label is set to `name`.
+        metrics: if the port is in use, the start fails with ConfigurationError.
+        serve: as for `coord.open`.
 
         Raises ConfigurationError for an invalid argument.
         """

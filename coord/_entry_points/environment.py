@@ -77,11 +77,11 @@ def from_env(
 
     Each argument is a default, which the variable of the same name overrides: COORD_DATA_DIR for `data_dir`, and so on.
     With endpoints, the handle is a client of a coord group, etcd or PostgreSQL, as from `coord.connect`. Otherwise the
-    processes of this host share a member, as with `coord.open`, which describes the other arguments.
+    processes of this machine share a member, as with `coord.open`.
 
     The handle connects on first use in each process, including forked children, and can be restarted after `stop()`.
-    A process runs schedules, leader hooks and shard functions only after `start()`, a `with` statement, `wait()` or a
-    plugin from `coord.contrib`, or if COORD_SERVE=1 is set. A forked child does not inherit a `start()`.
+    A process runs schedules, leader functions and shard functions only after `start()`, a `with` statement, `wait()` or
+    a plugin from `coord.contrib`, or if COORD_SERVE=1 is set. A forked child does not inherit a `start()`.
 
     Under pytest, unittest, nose2 and Django's test runner, the first use connects to a temporary group instead, unless
     you call `start()` or set COORD_REAL_GROUP=1. See docs/guides/testing.md.
@@ -89,24 +89,68 @@ def from_env(
     A restarted handle has a new session, without its holds, ephemeral keys, watches and party memberships. A candidate
     campaigns again if `volunteer()` was called before the first start, once its previous leader function has returned.
 
-    data_dir: the directory that the processes of this host share. A client ignores it.
-    endpoints: the addresses of members, "dns+tcp://HOST:PORT", or the URL of etcd or PostgreSQL. COORD_ENDPOINTS also
-        replaces the defaults that describe a member, and COORD_DATA_DIR, COORD_PEERS or COORD_SEEDS replaces this
-        default. With etcd or PostgreSQL, the variables for members and keys are ignored, and a warning names them.
-    peers: ignored if COORD_SEEDS is set, and `expect` is then ignored too.
-    seeds: ignored if COORD_PEERS is set, as are `voters`, `expect` and `on_majority_lost`. The group is then fixed.
-    name: the member's name. Each process, also of a client, is named `NAME-PID`.
-    keys: replaced by COORD_SECRET or COORD_KEY. Ignored if COORD_ENDPOINTS selects etcd or PostgreSQL.
-    options: COORD_OPTIONS replaces only the fields that it names.
-    metrics: the port, or "address:port", for metrics and health checks. Among clients on one host, the first process
-        to connect serves the metrics of all, and another process takes over when that one exits.
-    mode: where this host's member runs. With "process", a worker that holds the GIL does not stall the other workers.
-        A client runs no member, so the mode has no effect on it.
-    healthcheck: a function that is called periodically on a dedicated thread of each connected process. The process
-        renews its session only while the function returns a true value in time. Otherwise, it loses each lock within
-        `session_ttl`, although it can still acquire new ones. This setting has no variable.
+    data_dir: a dedicated directory for the member's log and snapshots, which the processes of this machine share. A
+        client ignores it.
+    endpoints: the addresses of members, "dns+tcp://HOST:PORT", or the URL of etcd or PostgreSQL. See `addresses` of
+        `coord.Client`.
+    group: the group's name. Members of different groups reject each other.
+    name: the member's stable name. None creates a single-member group that opens no port. Each process, also of a
+        client, is named `NAME-PID`.
+    bind: the address to listen on, `tcp://address:port` or `ipc://path`. Required if there are other members.
+    advertise: the address that other members connect to, if it differs from `bind`.
+    peers: the names and addresses of all members, including this one, as a mapping or as a string for
+        `coord.peer_list.read`. All initial members must pass the same names. After bootstrap, `peers` is used only
+        to locate members.
+    seeds: an alternative to `peers`: the addresses of some members, as a list or a comma-separated string. This
+        member joins or rejoins their group, or bootstraps one with them. It waits while no seed is reachable.
+        With `voters`, "dns+tcp://HOST:PORT" tracks all addresses of HOST. In that case `bind` defaults to PORT on
+        every interface, `advertise` to the local address that DNS lists, `expect` to `voters`, and `name` to the
+        host name plus a random suffix that is stored in `data_dir`. `bind` and `advertise` must then use PORT, and
+        the host in `advertise` must be an IP address. Without `advertise`, the host in `bind` must be an IP address
+        or `*`. The system may send one DNS query for each search domain. To avoid the extra queries, use a fully
+        qualified HOST with a trailing dot, such as `orders.shop.svc.cluster.local.`. A slow name server does not
+        delay the member.
+    expect: how many of `peers` must be running to bootstrap the group. It must be a majority, and defaults to all.
+        With fewer than all, members with wiped disks can create a second group. With `seeds`, this is the number
+        of seeds that must report that they have no data. It must then be more than half of them, and defaults to
+        all. A member need not list itself in `seeds`. If `expect` is one greater than the number of seeds, as with
+        two addresses and `expect=3`, the member's own address counts as the missing seed. With an even higher
+        `expect`, the process can only join a group.
+    voters: the number of voters to maintain: 3, 5 or 7. The group then adds, promotes and removes members
+        automatically. Requires `seeds` and `data_dir`, but the directory is disposable. With None, the membership
+        changes only on request. Cannot be combined with `peers` or `leave_on_stop`. If the group has too many
+        voters, the oldest voter becomes a learner.
+    on_majority_lost: what to do when the group has lost a majority of its voters. With "wait", the group stays
+        unavailable. With "recover" and DNS seeds, the survivors continue as a new group once DNS no longer lists
+        the others. Recovery may lose acknowledged writes.
+    keys: CURVE keys that encrypt all connections and reject unknown peers. See `coord.Keys`. Without keys, the
+        member may listen only on local addresses.
+    insecure: allow listening on a non-local address without keys. Anyone who can connect then has full access.
+    options: see `coord.Options`. A client uses the options for sessions, timeouts and its own pending requests.
+    metrics: the port, or "address:port", for metrics, health checks and the status page. See `coord.metrics.http`.
+        Among the clients from `from_env` on one machine, the first process to connect serves the metrics of all, and
+        another process takes over when that one exits.
+    registry: a prometheus_client registry. None disables metrics. In every process that shares a member, the registry
+        exposes the metrics of the member and of all those processes.
+    stop_on_sigterm: make SIGTERM exit the program like `sys.exit`, unless the program has its own handler. Intended
+        for scripts.
+    mode: where this machine's member runs. With "process", it runs in a helper process, so a worker that holds the GIL
+        does not stall the other workers. That is always the case with gevent. "auto" starts the member on a thread,
+        and moves it to a helper process after 10 s of CPU-bound threads. The mode has no effect on a client.
+    healthcheck: a function that is called periodically on a dedicated thread of each connected process, and must
+        return a true value. Renewals of the session stop `session_ttl` after the last successful check. The process
+        therefore loses its locks up to twice `session_ttl` after that check, although it can still acquire new ones.
+        This setting has no variable. See also `session.beat()`.
     serve: False keeps this process from running background work, even after `start()`. True has the effect of
         COORD_SERVE=1, even in commands and tests that import the handle. The variable takes precedence.
+
+    Some variables also override other arguments. COORD_ENDPOINTS replaces the defaults that describe a member, and
+    COORD_DATA_DIR, COORD_PEERS or COORD_SEEDS replaces `endpoints`. COORD_SEEDS replaces `peers` and its `expect`.
+    COORD_PEERS makes the group fixed, and replaces `seeds` with its `voters`, `expect` and `on_majority_lost`.
+    COORD_SECRET or COORD_KEY replaces `keys`, and COORD_OPTIONS replaces only the fields of `options` that it names.
+
+    With etcd or PostgreSQL, the variables for members and keys are ignored, and a warning names them. `keys` is
+    ignored too if COORD_ENDPOINTS selects one of those backends.
 
     The member's helper process cannot start in a frozen application (PyInstaller), without an interpreter binary, or
     after coord's files have been replaced. coord then logs a warning and runs the member on a thread. Under gevent it

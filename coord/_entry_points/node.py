@@ -73,60 +73,21 @@ class Node(Coordinator):
     ) -> None:
         """Validate the settings. Raises ConfigurationError, which names the invalid setting and suggests a value.
 
-        name: the member's stable name. None creates a single-member group that opens no port, and is in-memory unless
-            `data_dir` is set.
-        bind: the address to listen on, `tcp://address:port` or `ipc://path`. Required if there are other members.
-        advertise: the address that other members connect to, if it differs from `bind`.
-        peers: the names and addresses of all members, including this one, as a mapping or as a string for
-            `coord.peer_list.read`. All initial members must pass the same names. After bootstrap, `peers` is used only
-            to locate members.
-        data_dir: a dedicated directory for this member's log and snapshots. With None, the data is kept in memory and
-            is lost when the member stops. The argument is required with `peers` or `seeds`. Without them, it defaults
-            to None.
-        group: the group's name. Members of different groups reject each other.
-        options: see `coord.Options`.
-        keys: CURVE keys that encrypt all connections and reject unknown peers. See `coord.Keys`. Without keys, the
-            member may listen only on local addresses.
-        registry: a prometheus_client registry. None disables metrics.
-        metrics: the port, or "address:port", on which to serve metrics, health checks and the dashboard. See
-            `coord.metrics.http`. If the port is in use, the start fails with ConfigurationError.
-        insecure: allow listening on a non-local address without keys. Anyone who can connect then has full access.
-        healthcheck: a function that is called periodically on a dedicated thread. This process keeps its session and
-            its locks only while the function returns a true value in time. See also `session.beat()`.
-        expect: how many of `peers` must be running to bootstrap the group. It must be a majority, and defaults to all.
-            With fewer than all, members with wiped disks can create a second group. With `seeds`, this is the number
-            of seeds that must report that they have no data. It must then be more than half of them, and defaults to
-            all. A member need not list itself in `seeds`. If `expect` is one greater than the number of seeds, as with
-            two addresses and `expect=3`, the member's own address counts as the missing seed. With an even higher
-            `expect`, the process can only join a group.
+        `coord.from_env` describes the arguments that are not listed here. This constructor does not take them from
+        the environment.
+
+        data_dir: with None, the data is kept in memory and is lost when the member stops. The argument is required
+            with `peers` or `seeds`. Without them, it defaults to None.
+        metrics: if the port is in use, the start fails with ConfigurationError.
         join: never bootstrap a group. Wait to be added with `cluster.add` or `cluster.replace`.
-        seeds: an alternative to `peers`: the addresses of some members, as a list or a comma-separated string. This
-            member joins or rejoins their group, or bootstraps one with them. It waits while no seed is reachable.
-            With `voters`, "dns+tcp://HOST:PORT" tracks all addresses of HOST. In that case `bind` defaults to PORT on
-            every interface, `advertise` to the local address that DNS lists, `expect` to `voters`, and `name` to the
-            host name plus a random suffix that is stored in `data_dir`. `bind` and `advertise` must then use PORT, and
-            the host in `advertise` must be an IP address. Without `advertise`, the host in `bind` must be an IP address
-            or `*`. The system may send one DNS query for each search domain. To avoid the extra queries, use a fully
-            qualified HOST with a trailing dot, such as `orders.shop.svc.cluster.local.`. A slow name server does not
-            delay the member.
         leave_on_stop: make `stop` demote this member to a learner, provided that three voters remain. The member
             becomes a voter again when it has restarted and caught up. Without this option, a stopped voter still counts
             towards the size of the group, so a group of five that is scaled down to two has no quorum. After all
             members have stopped, the group needs two of its three remaining voters to resume. The member remains a
             voter if it is killed, or if the demotion fails or takes more than 60% of the timeout of `stop`. It also
             gives up its vote briefly whenever it moves to another process.
-        voters: the number of voters to maintain: 3, 5 or 7. The group then adds, promotes and removes members
-            automatically. Requires `seeds` and `data_dir`, but the directory is disposable. With None, the membership
-            changes only on request. Cannot be combined with `peers` or `leave_on_stop`. If the group has too many
-            voters, the oldest voter becomes a learner.
-        on_majority_lost: what to do when the group has lost a majority of its voters. With "wait", the group stays
-            unavailable. With "recover" and DNS seeds, the survivors continue as a new group once DNS no longer lists
-            the others. Recovery may lose acknowledged writes.
-        mode: "process" runs the member in a separate process, which suits CPU-bound applications and is always the
-            case with gevent. Requires `data_dir`.
-        stop_on_sigterm: make SIGTERM exit the program like `sys.exit`, unless the program has its own handler.
-            Intended for scripts.
-        serve: whether this process runs schedules, leader hooks and shard functions, as for `coord.open`.
+        mode: "process" requires `data_dir`.
+        serve: as for `coord.open`.
         """
         if healthcheck is not None:
             check_sync(healthcheck, "healthcheck")

@@ -55,9 +55,9 @@ def open(
     process: str | None = None,
     serve: bool | None = None,
 ) -> Client:
-    """Share one member among the processes on a host, and return a started client.
+    """Share one member among the processes on a machine, and return a started client.
 
-    All processes must pass the same arguments. See `coord.Node` for those that are not described below. The first
+    All processes must pass the same arguments. `coord.from_env` describes those that are not listed here. The first
     process to lock `data_dir` runs the member on a background thread, and the others attach through a socket in that
     directory. When that process stops or dies, another process immediately takes over the same member and its data.
 
@@ -68,9 +68,8 @@ def open(
         that starts the member raises ConfigurationError. With `lazy`, and in a process that takes over the member, the
         member runs without the port until the port is free.
     process: the name that identifies this process to others. Defaults to `NAME-PID`. A forked child appends its PID.
-    registry: in every process, the registry exposes the metrics of the member and of all processes that share it.
-    healthcheck: as for `coord.Node`. It applies to this process's session and locks.
-    cache: as for `coord.connect`.
+    cache: as for `coord.Client`.
+    join, leave_on_stop: as for `coord.Node`.
     timeout: the limit in seconds for each start, including a lazy start and a forked child's. A call that triggers
         such a start waits only for its own timeout, and the start then continues in the background. During an outage,
         a call with a finite timeout above 30 s repeats the start until that timeout ends.
@@ -80,26 +79,24 @@ def open(
         attaches by itself after a second if it has inherited work that it serves, a candidate, a party membership, a
         `transactions.register` call, or a watch or observer with a callback. It does not do so if the parent had not
         started the handle, if `subprocess` created it, or if `multiprocessing` created it without `serve=True`.
-    mode, stop_on_sigterm: as for `coord.Node`. The mode "auto" starts the member on a thread, and moves it to a helper
-        process after 10 s of CPU-bound threads, unless that process could interfere with the application.
     lazy: defer startup until the first use, which then raises any startup errors. This suits modules that are also
         imported by processes that never use the group. Volunteering for an election does not count as a use.
         `Coordinator.wait` and `Election.run` retry a start that fails because of an outage.
-    serve: whether this process runs schedules, leader hooks and shard functions. With None it does, unless it is known
-        not to be a long-lived worker, like gunicorn's master or a pool process. The environment variable COORD_SERVE
-        (1, 0 or auto) takes precedence. With None, a process that is not a worker may still serve its work if no other
-        process does. A server's master starts after 15 s, and stops when its preload ends or when other processes serve
-        all of its work. A pool process, or the child of RQ or `multiprocessing`, starts after 3 s and serves until it
-        exits.
+    serve: whether this process runs schedules, leader functions and shard functions. With None it does, unless it is
+        known not to be a long-lived worker, like gunicorn's master or a pool process. The environment variable
+        COORD_SERVE (1, 0 or auto) takes precedence. With None, a process that is not a worker may still serve its work
+        if no other process does. A server's master starts after 15 s, and stops when its preload ends or when other
+        processes serve all of its work. A pool process, or the child of RQ or `multiprocessing`, starts after 3 s and
+        serves until it exits.
 
     `start()` does nothing on a running handle. After `stop()`, calling `start()` or entering a `with` statement
     restarts it with a new session. Decorators and handles keep working after a restart, but watches and party
     memberships do not.
 
-    Raises the same errors as `Node`, and Unavailable if no process on this host serves the member within `timeout`
+    Raises the same errors as `Node`, and Unavailable if no process on this machine serves the member within `timeout`
     seconds. This function does not read COORD_ENDPOINTS, COORD_PEERS or COORD_SEEDS. If one of them is set, the start
-    of a machine that is alone raises ConfigurationError, except in a test or with COORD_SINGLE_MACHINE=1. The checks
-    of `Node` against a second group apply too.
+    of a machine that is alone raises ConfigurationError, except in a test or with COORD_SINGLE_MACHINE=1. The checks of
+    `Node` against a second group apply too.
     """
     opened = Opened(name, data_dir=data_dir, **keywords_of(open, locals()))
     return opened if lazy else opened.start(timeout)

@@ -8,7 +8,8 @@ from typing import Literal
 class Work:
     """Describes one call of a background function to the wrappers of `Coordinator.wrap_work`."""
 
-    #: "schedule" for a scheduled or triggered run, "election" for a hook, or "shard" for a shard function.
+    #: "schedule" for a scheduled or triggered run, "election" for a leader function or an election callback, or "shard"
+    #: for a shard function.
     kind: Literal["schedule", "election", "shard"]
     #: The name of the schedule, the election or the shard set.
     name: str

@@ -89,7 +89,7 @@ class Health:
         return await outcome_of(spawn(self.sync.leads))
 
     async def report(self) -> str:
-        """Return the data for the dashboard, as JSON."""
+        """Return the data for the admin page, as JSON."""
         return await outcome_of(spawn(self.sync.report))
 
     async def problems(self) -> list[Problem]:

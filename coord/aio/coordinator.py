@@ -62,16 +62,17 @@ class Coordinator:
     coordinator.
 
     `async with` starts and stops the coordinator. A coordinator that was already running is left running. Async
-    callbacks and hooks run on the event loop that started the coordinator. After that event loop ends, they run on the
-    next event loop that uses the coordinator. If no event loop is open, async election hooks and health checks fail,
-    and other async callbacks wait for the next event loop. coord logs a message in both cases.
+    callbacks and leader functions run on the event loop that started the coordinator. After that event loop ends, they
+    run on the next event loop that uses the coordinator. If no event loop is open, async leader functions, election
+    callbacks and health checks fail, and other async callbacks wait for the next event loop. coord logs a message in
+    both cases.
 
     The constructor wraps a synchronous coordinator, and the plugins accept both kinds. A handle from `from_env` or
     `open` can be restarted on a new event loop, as FastAPI's test client does for each test. Until the first awaited
     call has started a lazy or forked handle, `session.state` is SUSPENDED and `config.age()` is infinite.
 
-    A callback or hook that is a regular function runs on a thread. If it returns an awaitable, that awaitable is run on
-    the event loop.
+    A callback or leader function that is not async runs on a thread. If it returns an awaitable, that awaitable is run
+    on the event loop.
 
     A coroutine function is treated as follows:
 
@@ -177,8 +178,9 @@ class Coordinator:
 
         See `coord.Coordinator.stop` for `timeout`.
 
-        A call from an async hook, or from a task that the hook has started, does not wait for that hook. That includes
-        a task from a `signal.signal` handler that has interrupted the hook, so let the event loop handle signals.
+        A call from an async leader function or callback, or from a task that it has started, does not wait for that
+        function. That includes a task from a `signal.signal` handler that has interrupted the function, so let the
+        event loop handle signals.
 
         A lock's block in an async generator stays open while the generator is suspended, and keeps its lock until the
         generator is closed. The stop can wait for such a block until the end of `timeout`, so close the generator with
@@ -518,7 +520,7 @@ class Coordinator:
     ) -> Election:
         """Return a candidate for the election `name`. `on_stuck` may be a coroutine function.
 
-        cancel_after: the seconds between `leadership.stopping` and the cancellation of the `on_elected` hook, the
+        cancel_after: the seconds between `leadership.stopping` and the cancellation of the leader function, the
             function of `run` or the block of `lead`. The leadership is kept meanwhile, and the time counts towards
             `stop_timeout` and a stop's grace period. A lost leadership always cancels the work immediately, and so does
             a call of `stop` by the work itself.

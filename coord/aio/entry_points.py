@@ -118,7 +118,7 @@ def open(
     process: str | None = None,
     serve: bool | None = None,
 ) -> Coordinator:
-    """Return a handle on this host's shared member. This is the async version of `coord.open`.
+    """Return a handle on this machine's shared member. This is the async version of `coord.open`.
 
     `async with` starts the handle, and can restart it after a stop. `timeout` limits the startup, in seconds. With
     `lazy=True`, the first awaited call also starts the handle. `data_dir` is required. `healthcheck` may be a coroutine

@@ -27,7 +27,7 @@ class ScheduleSet:
         self.sync = handle.ScheduleSet(definition, fn, asynchronous=True)
 
     async def set(self, item: str, when: str | float | timedelta | datetime, *, tz: str | tzinfo | None = None) -> None:
-        """Add `item`, or replace its timetable."""
+        """Add `item`, or replace its schedule."""
         await self._bridge.query(partial(self.sync.set, item, when, tz=tz))
 
     async def remove(self, item: str) -> bool:
@@ -35,7 +35,7 @@ class ScheduleSet:
         return await self._bridge.query(self.sync.remove, item)
 
     async def items(self) -> dict[str, ScheduleItem]:
-        """Return the timetable of each item."""
+        """Return the schedule of each item."""
         return await self._bridge.query(self.sync.items)
 
     async def pause(

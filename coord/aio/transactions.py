@@ -110,7 +110,8 @@ class DistributedTransaction(_OnThread[transaction.DistributedTransaction]):
 
 
 class ThreePhaseTransaction(_OnThread[three_phase.ThreePhaseTransaction]):
-    """The async version of `coord.ThreePhaseTransaction`. Use it in an `async with` block.
+    """The async version of `coord.ThreePhaseTransaction`. Use it in an `async with` block. As in that class, `put`,
+    `delete` and the `require` methods raise ConfigurationError.
 
     If the task is cancelled during the commit, it waits for the commit to finish, and the commit may succeed.
     """

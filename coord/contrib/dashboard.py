@@ -19,7 +19,7 @@ __all__ = ["asgi", "wsgi"]
 
 
 def wsgi(here: Handle, *, authorize: Callable[[Any], str | bool | None], settings: str | None = None) -> WsgiApp:
-    """Return the dashboard as a WSGI application. Starts nothing. A request blocks for a few seconds at most.
+    """Return the admin page as a WSGI application. Starts nothing. A request blocks for a few seconds at most.
 
     authorize: called with the WSGI environment of each request. It returns None or False to refuse the request with
         403. Otherwise it returns the user's name, which is recorded with each action, or True. Any other result raises
@@ -50,7 +50,7 @@ def asgi(
     authorize: Callable[[Any], str | bool | Awaitable[str | bool | None] | None],
     settings: str | None = None,
 ) -> AsgiApp:
-    """Return the dashboard as an ASGI application: `app.mount("/coord", asgi(here, authorize=...))`.
+    """Return the admin page as an ASGI application: `app.mount("/coord", asgi(here, authorize=...))`.
 
     authorize: as for `wsgi`, but it is called with the ASGI scope and may be async. A regular function runs on a
         separate thread, like the requests themselves.

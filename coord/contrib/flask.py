@@ -97,7 +97,7 @@ class Coord:
 
 
 def dashboard(here: Handle, *, authorize: Callable[[Any], str | bool | None], settings: str | None = None) -> Blueprint:
-    """Return the dashboard: `app.register_blueprint(dashboard(here, authorize=...), url_prefix="/coord")`.
+    """Return the admin page: `app.register_blueprint(dashboard(here, authorize=...), url_prefix="/coord")`.
 
     authorize: as for `coord.contrib.dashboard.wsgi`, but it is called with Flask's request, in the request context. It
         can use the current user of Flask-Login, and abort the request.

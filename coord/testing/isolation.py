@@ -26,18 +26,18 @@ _log = Log("coord.host")
 def in_memory(coordinator: Coordinator | aio.Coordinator, *, serve: bool = True) -> Iterator[Node]:
     """Make `coordinator` a client of a new, empty in-memory group for the duration of the block.
 
-    Its decorators, hooks and handles use that group. It starts at its first use, and may be stopped and started again
-    without losing the group's data. The block receives the group's only member, which can act as another worker.
+    Its decorators, callbacks and handles use that group. It starts at its first use, and may be stopped and started
+    again without losing the group's data. The block receives the group's only member, which can act as another worker.
     Scheduled jobs run only when they are called or triggered, so that a test does not depend on the time of day.
-    Transactions are recovered only by `transactions.resolve`, so no background thread connects to a database.
-    Declaring a function as an election hook again replaces the hooks that earlier blocks have declared with it.
-    If a test creates a candidate that has no hooks, close it at the end of the test.
+    Transactions are recovered only by `transactions.resolve`, so no background thread connects to a database. Declaring
+    a leader function or election callback again replaces its declarations from earlier blocks. If a test creates a
+    candidate without a leader function or callback, close it at the end of the test.
 
     A test may replace `open` with `mock_open` around calls of coord. Outside this block, the first call imports
     `prometheus_client`, and that import fails under such a mock. Import it at the top of the test module.
 
-    serve: whether leader hooks, `leader_only` loops and shard functions run. By default they start with the first use
-        of the coordinator, such as a lock. With False, not even `start()` or a plugin starts them.
+    serve: whether leader functions, `leader_only` loops and shard functions run. By default they start with the first
+        use of the coordinator, such as a lock. With False, not even `start()` or a plugin starts them.
 
     A running coordinator is stopped first. After the block it is stopped and has its own settings again, so a stray
     call raises `ClosedError` instead of reaching the real group. A handle that uses the test run's temporary group

@@ -145,8 +145,8 @@ class Job(Protocol[JobResult, JobParameters]):
       lost.
 
     These results count on the job's own thread or task, and in copies of its context, as with `asyncio.to_thread`.
-    Checks of the run's own hold count on every thread. Checks by other jobs, leader loops and shards do not affect the
-    run.
+    Checks of the run's own hold count on every thread. Checks by other jobs, leader functions and shards do not affect
+    the run.
 
     The logger "coord.jobs" has the start and the result of each run at INFO. For a schedule, the logged `period` is the
     due time. A failure of a scheduled run is logged at ERROR, with a traceback that starts in your function. If you
@@ -213,7 +213,7 @@ class Job(Protocol[JobResult, JobParameters]):
         result is earlier than `due`, except in a backfill or in the repeat of a completed run. The read is
         linearizable, and raises the errors of `ConfigMap.get`. Raises TypeError for a `once` job.
 
-        The result outlasts the run's record and changes of the timetable. Due times more than an hour in the future
+        The result outlasts the run's record and changes of the schedule. Due times more than an hour in the future
         come from a wrong clock, and are ignored.
         """
         ...

@@ -55,7 +55,7 @@ class Status:
 class LeaderChange:
     """A change of the group's leader."""
 
-    #: The Unix timestamp by this host's clock, or None if the change happened before the queried member started.
+    #: The Unix timestamp by this machine's clock, or None if the change happened before the queried member started.
     at: float | None
     term: int
     leader: str

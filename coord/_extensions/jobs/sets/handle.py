@@ -39,7 +39,7 @@ _RECOUNT_SECONDS = 10.0
 
 
 class ScheduleItem(NamedTuple):
-    """The timetable of an item in a `ScheduleSet`."""
+    """The schedule of an item in a `ScheduleSet`."""
 
     #: A cron expression, an interval in seconds, or the time of a single run.
     when: str | float | datetime
@@ -56,9 +56,10 @@ class ScheduleSet:
     `default_timeout` for the group, and raise the errors of `ConfigMap.put`. An item is a string of 1 to 128 bytes in
     UTF-8, in which "/" and "%" count as three bytes.
 
-    An idle item costs less than a schedule. Its run costs more, because it also takes a slot and checks its timetable.
-    A run that has exceeded its `time_limit`, or has lost its lock, frees its slot, although its thread may continue.
-    While a deployment changes `max_running`, the old workers start no run while a new worker has one, and vice versa.
+    An idle item costs less than a separate job. Its run costs more, because it also takes a slot and checks its
+    schedule. A run that has exceeded its `time_limit`, or has lost its lock, frees its slot, although its thread may
+    continue. While a deployment changes `max_running`, the old workers start no run while a new worker has one, and
+    vice versa.
     """
 
     def __init__(self, definition: SetDefinition, fn: Callable[..., Any], *, asynchronous: bool = False) -> None:
@@ -72,15 +73,15 @@ class ScheduleSet:
         declare_set(definition, function, Declaration(fn))
 
     def set(self, item: str, when: str | float | timedelta | datetime, *, tz: str | tzinfo | None = None) -> None:
-        """Add `item`, or replace its timetable. Once this returns, no run of the old timetable starts.
+        """Add `item`, or replace its schedule. Once this returns, no run of the old schedule starts.
 
-        The timetable applies from now on, and the item keeps its history and its pause. An equal timetable changes
+        The schedule applies from now on, and the item keeps its history and its pause. An equal schedule changes
         nothing. Nor does the time of a single run that the item has completed in the last two days. If the item
-        has another timetable by then, it keeps that timetable, and coord logs a warning. To run the item for that time
+        has another schedule by then, it keeps that schedule, and coord logs a warning. To run the item for that time
         again, call `remove` first.
 
         If a worker's clock was far ahead, the items that it ran or set do not run until that time, and the workers log
-        a warning. Calling `set` again repairs such an item, even with an equal timetable.
+        a warning. Calling `set` again repairs such an item, even with an equal schedule.
 
         when: a cron expression or an interval, as for `Coordinator.schedule`, or an aware datetime for a single run.
             A time in the past runs now, subject to `grace`. The item is deleted when that run has succeeded.
@@ -137,7 +138,7 @@ class ScheduleSet:
         return remove(self._new_store(), job)
 
     def items(self) -> dict[str, ScheduleItem]:
-        """Return the timetable of each item. The read is linearizable."""
+        """Return the schedule of each item. The read is linearizable."""
         rows = ConfigMap(self._caller).items(SCHEDULES + items_prefix(self._definition.name), linearizable=True)
         now = CoordinatorStore(self._caller).now()
         return {

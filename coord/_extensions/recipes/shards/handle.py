@@ -72,7 +72,7 @@ class Shards:
         `fn` should return soon after `shard.stopping` is set, because the item cannot move until then. If `fn` returns
         or raises earlier, this worker keeps the item and calls `fn` again after 1 s. The delay doubles up to 60 s, and
         is reset by a call that lasts 60 s. Exceptions are logged. An exception after a loss or a move counts as a
-        failure in the same cases as for a hook of an `Election`.
+        failure in the same cases as for a leader function.
 
         `fn` may instead start its work and `yield` once. The code after `yield` runs when `shard.stopping` is set, and
         the item moves after that code has ended.

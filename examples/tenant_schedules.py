@@ -1,6 +1,6 @@
-"""Each tenant has its own timetable, which any process may change while the workers run.
+"""Each tenant has its own schedule, which any process may change while the workers run.
 
-The function is declared in code, and the timetables are stored in the group. Each tenant has its own retries, history
+The function is declared in code, and the schedules are stored in the group. Each tenant has its own retries, history
 and pause.
 """
 

@@ -20,7 +20,7 @@ with coord.from_env(data_dir="shared") as here:
     @here.wrap_work
     @contextmanager
     def traced(work: coord.Work) -> Iterator[None]:
-        # Surrounds each run, election hook and shard function. The span also records the function's exception.
+        # Surrounds each run, leader function and shard function. The span also records the function's exception.
         with tracer.start_as_current_span(work.name, attributes={"work.kind": work.kind, "work.worker": here.name}):
             yield
 

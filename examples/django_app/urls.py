@@ -1,4 +1,4 @@
-"""One view, which returns the result of the last run, whichever worker ran it, and coord's dashboard."""
+"""One view, which returns the result of the last run, whichever worker ran it, and coord's admin page."""
 
 from django.contrib import admin
 from django.http import JsonResponse
@@ -13,6 +13,6 @@ def last_run(request):
 
 urlpatterns = [
     path("", last_run),
-    path("admin/", admin.site.urls),  # for logging in, and for granting the dashboard's permissions
+    path("admin/", admin.site.urls),  # for logging in, and for granting the permissions of coord's admin page
     path("coord", include("coord.contrib.django.urls")),
 ]

@@ -1,4 +1,4 @@
-"""A worker with a leader hook, a locked function, a schedule, a watched flag and metrics. Run several together."""
+"""A worker with a leader function, a locked function, a schedule, a watched flag and metrics. Run several together."""
 
 import logging
 import time

@@ -902,12 +902,13 @@ def test_every_block_is_run() -> None:
     assert {title: len(found) for title, found in sections().items()} == {
         "SQL: a single row": 1,
         "SQL: multiple rows": 2,
+        "SQL: an async SQLAlchemy session": 1,  # repository/test_fencing_effects.py runs it
         "Files": 2,
         "HTTP": 1,
         "Object stores": 1,
         "Recording the token on takeover": 1,
     }
-    assert DOCS.count("```python") == 8
+    assert DOCS.count("```python") == 9
 
 
 JOBS = "CREATE TABLE jobs (id INTEGER PRIMARY KEY, state TEXT, fence BIGINT NOT NULL DEFAULT 0)"

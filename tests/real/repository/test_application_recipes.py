@@ -144,7 +144,7 @@ def test_a_daemon_exits_after_one_term(start):
 
 
 def test_a_daemons_schedule_follows_the_active_host(start):
-    changes = {'"0 3 * * *"': "1", '"leader"': '"alerts"', '"running on the active host"': '"digest", flush=True'}
+    changes = {'"0 3 * * *"': "1", '"leader"': '"alerts"', '"running on the active machine"': '"digest", flush=True'}
     schedule = snippet("leader-recipes", "def cleanup", changes) + inline("leader-recipes", "here.start()")
     active, standby = start_daemons(start, PROGRAM.replace("election.run(", f"{schedule}\nelection.run("))
     runs = active.output.count("digest")

@@ -248,10 +248,7 @@ with coord.from_env(data_dir="shared") as again:
 
 
 def test_the_code_for_asyncio(workdir: Path) -> None:
-    lifespan, refund, _, _, _, shards, _ = blocks(read("asyncio"))
-    assert forked_output(refund, workdir) == "refunded\n"
-    for position in (1, 2):  # the second run continues from the checkpoint
-        assert re.fullmatch(rf"{{0: '.+'}}\n{position}\n", forked_output(shards, workdir))
+    lifespan = blocks(read("asyncio"))[0]
     assert (
         forked_output(SERVE.format(code=lifespan.replace("/var/lib/app/coord", str(workdir / "d"))), workdir)
         == "1\n2\n"

@@ -5,10 +5,13 @@ tests/real/fencing/test_guards.py has their edge cases.
 
 # ruff: noqa: F811
 
+import asyncio
 import re
 
 import pytest
 
+import coord.aio
+import coord.testing
 from real.repository.guide_programs import OPENING, console, here, host, snippet  # noqa: F401
 from support.command_line import output
 from support.pages import inline
@@ -83,6 +86,41 @@ def test_postgresql_rejects_the_old_holder(postgres, holders):
     assert write(new, code.replace("connection.commit()", lines)) == "None"
     assert write(old, re.sub(r"cursor.*# once.*", "pass", code)) == "StaleToken"
     assert new.ask("connection.execute('SELECT value FROM lines').fetchall()") == new.ask("[(token,)]")
+
+
+@pytest.mark.parametrize("driver", slow_after(1, ["asyncpg", "psycopg"]))
+def test_an_async_session_rejects_the_old_holder(postgres, driver, tmp_path):
+    pytest.importorskip(driver)
+    sessions_api = pytest.importorskip("sqlalchemy.ext.asyncio")
+    page = {}
+    exec(snippet("fencing", "async def save_total"), page)
+    text, save_total = page["text"], page["save_total"]
+    worker = coord.aio.from_env(data_dir=tmp_path)
+
+    async def main():
+        # The module's tests share the database, so use one connection with temporary tables.
+        url = f"postgresql+{driver}://app@127.0.0.1:{postgres.port}/one"
+        engine = sessions_api.create_async_engine(url, pool_size=1, max_overflow=0)
+        sessions = sessions_api.async_sessionmaker(engine)
+        async with sessions.begin() as session:
+            await session.execute(text(coord.FenceGuard.schema("pg_temp.coord_fence")))
+            await session.execute(text("CREATE TEMP TABLE lines (name TEXT, value BIGINT)"))
+        async with worker:
+            await save_total(worker, sessions)  # inserts the token's row
+            await save_total(worker, sessions)  # raises its token
+            async with sessions.begin() as session:
+                token = await session.scalar(text("SELECT token FROM coord_fence"))
+                # The same token is accepted again. A much higher one stands for the write of a later holder.
+                for value in (token, token + 1000):
+                    assert await session.scalar(page["FENCE"], {"resource": "reports", "token": value}) == value
+            with pytest.raises(RuntimeError, match="higher token"):
+                await save_total(worker, sessions)
+        async with sessions() as session:
+            assert await session.scalar(text("SELECT count(*) FROM lines")) == 2
+        await engine.dispose()
+
+    with coord.testing.in_memory(worker):
+        asyncio.run(main())
 
 
 @pytest.mark.slow

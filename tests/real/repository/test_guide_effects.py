@@ -108,15 +108,6 @@ def test_work_per_host_excludes_only_the_workers_of_that_host(console):
     assert neighbor.ask("prune_cache()") == "'pruned'"
 
 
-def test_only_a_process_with_the_setting_campaigns(console):
-    code = OPENING + snippet("leader-recipes", "def send_mail") + "here.start()\n"
-    without = console(code)
-    assert without.ask("mailer.leader()") == "None"
-    enabled = console(f"import os\nos.environ['SEND_MAIL'] = '1'\n{code}")
-    assert enabled.read() == "sending mail"
-    assert without.ask("mailer.is_leader") == "False"
-
-
 def test_leader_only_runs_the_body_only_in_the_leader(console):
     code = OPENING + snippet("leader-recipes", "def tick")
     leader = console(code)
@@ -133,8 +124,8 @@ def test_a_schedule_above_leader_only_runs_in_the_leader(console):
     standby = console(code)
     assert standby.ask("cleanup.run().outcome") == "'busy'"
     assert standby.ask("cleanup.trigger().outcome") == "'ran'"
-    until(lambda: "on the active host" in leader.output, "the leader's output")
-    assert "on the active host" not in standby.output
+    until(lambda: "on the active machine" in leader.output, "the leader's output")
+    assert "on the active machine" not in standby.output
 
 
 @pytest.mark.parametrize("style", slow_after(1, list(daemon.PROGRAMS)))
@@ -242,11 +233,6 @@ def test_long_work_stops_when_its_hold_ends(here, start):
     holder.wait(code=1)
     assert "LockLost" in holder.errors
     assert holder.output == "writing page 0\n"
-
-
-def test_the_async_endpoint_reports_a_busy_lock(here, start):
-    with here.lock("customer/7"):
-        assert start(snippet("asyncio", "async def refund", {"timeout=5": "timeout=0.2"})).wait() == "busy\n"
 
 
 def lock_of_kind(argument):

@@ -17,7 +17,7 @@ def test_links_resolve(target: str) -> None:
 
 
 def test_the_results_match_the_performance_page() -> None:
-    results = re.findall(r"\| ([\d.,]+)[^|]*\| \w+: ([\d.,]+)", README)
+    results = re.findall(r"(?s)takes\s([\d.]+)\sms.*?against\s([\d.]+)\sms", README)
     rows = [re.findall(r"\d[\d.,]*", line) for line in read("performance").splitlines() if line.startswith("|")]
     assert results
     for ours, theirs in results:

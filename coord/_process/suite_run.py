@@ -157,5 +157,7 @@ def is_scratch(path: str, root: str) -> bool:
             if parent.parent.name.startswith("pytest-of-"):
                 return not _project.is_relative_to(parent)
             if parent.name.startswith(tempfile.gettempprefix()) and parent.parent == Path(root).parent.resolve():
-                return not (_project.is_relative_to(parent) or Path.cwd().is_relative_to(parent))
+                # A test of pytest may change into its own directory, as with Click's `isolated_filesystem`.
+                is_in_test = frameworks.is_pytest and "PYTEST_CURRENT_TEST" in os.environ
+                return not (_project.is_relative_to(parent) or (Path.cwd().is_relative_to(parent) and not is_in_test))
     return False

@@ -147,6 +147,21 @@ class Test(unittest.TestCase):
     run("-m", "unittest", test=test)
 
 
+def test_a_test_of_pytest_may_change_into_its_directory_from_tempfile(run):
+    test = """
+import contextlib, os, tempfile
+import coord
+
+def test():
+    with tempfile.TemporaryDirectory() as directory, contextlib.chdir(directory):
+        here = coord.from_env(data_dir="shared")
+        here.config["used"] = True
+        here.stop()
+        assert os.path.exists("shared")
+"""
+    run(*PYTEST, test=test)
+
+
 def test_a_spawned_child_follows_its_parent_into_the_real_group(run):
     test = """
 import multiprocessing

@@ -69,7 +69,9 @@ class SecondGroupGuard(StartGuard):
             if self.reads_variables:
                 refuse_shell_syntax(self._config.group, self._path)
             self._refuse_other_directory()
-            refuse_replaced(self._directory)
+            # A process that sets the variable itself is another instance, and not a cron job that lacks it.
+            if not (self.reads_variables and variables.text("data_dir")):
+                refuse_replaced(self._directory)
             self._refuse_transient_directory()
         if not self._awaits_members:
             self._warn()

@@ -111,3 +111,8 @@ def test_tests_are_exempt(host, test):
 def test_a_replaced_default_may_be_invalid(directory, monkeypatch, default):
     monkeypatch.setenv("COORD_DATA_DIR", str(directory))
     assert str(directory.resolve()) in repr(coord.from_env(data_dir=default))
+
+
+def test_a_second_instance_may_name_the_directory_in_its_own_variable(host):
+    start_service(host)
+    host.run("-c", SCRIPT, COORD_DATA_DIR=host.directory / "shared")

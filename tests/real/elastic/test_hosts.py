@@ -16,7 +16,6 @@ import pytest
 
 import coord
 from coord._backends import elastic_host, presence
-from coord._backends.host import attach_address
 from coord._consensus.storage.directory import read_identity
 from coord._consensus.storage.files import OsFiles
 from coord._consensus.storage.retirement import PREVIOUS
@@ -227,6 +226,7 @@ import sys, coord, coord._process.stop_limits
 coord._process.stop_limits.CLOSE_SECONDS = 0.0
 coord._process.stop_limits.LEAVE_SECONDS = 60.0
 here = coord.open("c", **{arguments!r}, options=coord.{options!r}, mode="thread", stop_on_sigterm=True, timeout=60)
+print("opened", flush=True)
 sys.stdin.read()
 """
 
@@ -299,10 +299,11 @@ class TestLeaving:
     def test_sigterm_leaves_the_group_at_interpreter_exit(self, hosts: Hosts, a: coord.Client) -> None:
         program = SCRIPT.format(arguments=hosts.arguments("c"), options=OPTIONS)
         environment = python_environment(hosts.directory)
-        with subprocess.Popen([sys.executable, "-c", program], stdin=subprocess.PIPE, env=environment) as process:
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+        with subprocess.Popen([sys.executable, "-c", program], **pipes, env=environment) as process:
+            # The member can become a voter before `open` returns, and an interrupted start has no time to leave here.
+            assert process.stdout.readline().strip() == b"opened"
             wait_voters(a, "abc")
-            with coord.connect(attach_address(str(hosts.directory / "c")), registry=None, timeout=60):
-                until(lambda: presence.is_in_use(str(hosts.directory / "c")))
             process.terminate()
             assert process.wait(90) == 143
         wait_voters(a, "ab")

@@ -18,6 +18,9 @@ PREFIXES = ("early", "late")
 #: Seconds for which a test watches for runs that must not start.
 WATCH = 3
 BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
+#: Since 0.5.0, a row on PostgreSQL has the server's start time plus the database's OID.
+STARTED = """pg_postmaster_start_time()
+    + interval '1 microsecond' * (SELECT oid::bigint FROM pg_database WHERE datname = current_database())"""
 VALUES = {
     "text": "postgres://10.0.0.5/orders",
     "ünïcode": "grüße, 世界 \U0001f680",
@@ -390,11 +393,19 @@ def test_postgres_6_after_a_restore(harness, group):
 @needs_clock("2026-12-31", "2036-12-01")
 def test_postgres_6_after_an_upgrade(harness, group):
     expected = load("expected-postgres-v6")
-    # 0.5.0 adds the database's OID to the start time.
-    oid = "SELECT oid::bigint FROM pg_database WHERE datname = current_database()"
-    started = f"pg_postmaster_start_time() + interval '1 microsecond' * ({oid})"
-    client = group.connect(restore(harness, "postgres-v6", started), session_ttl=10)
+    client = group.connect(restore(harness, "postgres-v6", STARTED), session_ttl=10)
     # The holder's session lasts for another 20 s.
     assert all(map(client.is_valid, expected["sequencers"].values()))
     assert 0 < client.next_token("new") - expected["token"] < 1 << 20
     check_data_v6(group, client, expected)
+
+
+@pytest.mark.slow
+@needs_clock("2027-01-08 22:30", "2036-12-01")
+@pytest.mark.parametrize("started", [None, STARTED], ids=["restore", "upgrade"])
+def test_postgres_12(harness, group, started):
+    expected = load("expected-postgres-v12")
+    client = group.connect(restore(harness, "postgres-v12", started), session_ttl=10)
+    assert client.next_token("busy") > expected["token"]
+    # Those appends must not have taken the stored offer, which would put the key "abandoned".
+    assert_same(client.ask("lasting_keys()"), expected["keys"])

@@ -86,6 +86,18 @@ def test_a_stopped_application_is_not_a_failure(stopped):
     assert "health" not in found
 
 
+def test_a_name_alone_describes_only_a_member_without_peers(workdir):
+    peers = {name: f"tcp://127.0.0.1:{free_port()}" for name in "ab"}
+    with coord.Node("a", bind=peers["a"], peers={"a": peers["a"]}, data_dir=workdir / "a", registry=None) as node:
+        node.config.put("k", 1, timeout=MAX_WAIT)
+    assert marks(workdir / "a", "--name", "a")["voters"] == PASSED
+    with coord.Node("a", bind=peers["a"], peers={"a": peers["a"]}, data_dir=workdir / "a", registry=None) as node:
+        node.cluster.add("b", peers["b"], learner=True, timeout=MAX_WAIT)
+    found = marks(workdir / "a", "--name", "a")
+    assert found["health"] == WARNING
+    assert not found.keys() & {"port", "members", "voters"}, "these would describe a group of one member"
+
+
 @pytest.mark.parametrize(
     "error", [OSError(errno.EACCES, "denied"), OSError(errno.EMFILE, "too many"), coord.IdentityError("newer format")]
 )

@@ -10,8 +10,8 @@ import re
 import shlex
 
 _FILES: dict[int | None, str] = {
-    errno.ENOSPC: "Free up space or inodes on that file system (see df -h and df -i).",
-    errno.EDQUOT: "Free up space or inodes on that file system, or raise the user's quota of either.",
+    errno.ENOSPC: "Free up space or inodes on that file system, outside the data directory (see df -h and df -i).",
+    errno.EDQUOT: "Free up space or inodes on that file system, outside the data directory, or raise the user's quota.",
     errno.EROFS: "Mount that file system read-write, unless the kernel's log shows a disk error as the cause.",
     errno.EACCES: "Give this user access to that path and its parent directories, or run as a user who has access.",
     errno.EMFILE: (

@@ -28,6 +28,11 @@ def test_each_errno_has_only_its_own_remedy(number, remedy):
     assert ("Free up space" in message) == (number == errno.ENOSPC)
 
 
+@pytest.mark.parametrize("number", [errno.ENOSPC, errno.EDQUOT])
+def test_a_full_disk_is_not_freed_by_deleting_the_log(number):
+    assert "outside the data directory" in str(unwritable(os_error(number)))
+
+
 def test_an_unknown_error_is_only_quoted():
     error = os_error(errno.EXDEV)
     assert str(unwritable(error)) == f"Cannot write to data_dir: {error}."

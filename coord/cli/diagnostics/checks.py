@@ -322,7 +322,8 @@ def check_free_space(setup: MemberSetup) -> Finding:
     least = 3 * options.wal_segment_bytes
     most = least + 2 * (1 + JOB_QUOTA_FACTOR) * options.max_state_bytes
     found = f"{mib(free)} free; the log and snapshots take up to {mib(most)}"
-    fix = "" if free >= most else "Free up space, or lower max_state_bytes." if free >= least else "Free up space."
+    other_fix = ", or lower max_state_bytes" if free >= least else ""
+    fix = "" if free >= most else f"Free up space outside the data directory{other_fix}."
     is_full = free < least
     if inodes is not None:
         found += f"; {inodes} inodes free"

@@ -250,4 +250,4 @@ def test_a_lower_quota_is_advised_only_if_the_log_fits(tmp_path: Path, monkeypat
 
     options = coord.Options(wal_segment_bytes=1 << 20)
     assert "max_state_bytes" in fix(3 << 20)
-    assert fix(0) == "Free up space."
+    assert fix(0) == "Free up space outside the data directory."

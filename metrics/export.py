@@ -194,7 +194,7 @@ def _serve(address: Address, health: Health, registry: Registry, unexport: Calla
         ) from error
     forks.register(server)
     log = _log.debug if address.port else _log.info  # the system has chosen the port
-    log("Serving metrics, health checks and the dashboard on port %d.", server.server_port)
+    log("Serving metrics, health checks and the status page on port %d.", server.server_port)
 
     def close() -> None:
         forks.unregister(server)

@@ -24,7 +24,7 @@ TEXTS = {
     "group": "name of the group; default: coord",
     "key": "this process's secret key file, from coord keygen; default: the key in COORD_SECRET, or no encryption",
     "allowed": "file that lists the trusted public keys; default: trust only the key from --key",
-    "metrics": "port or ADDRESS:PORT for serving metrics, probes and a dashboard; default: disabled",
+    "metrics": "port or ADDRESS:PORT for serving metrics, probes and the status page; default: disabled",
     "control": "control socket address, ipc://PATH or loopback tcp://; default: control.sock in the data directory",
 }
 #: Boolean settings and their help texts. The environment variables are COORD_JOIN=1 and so on.

@@ -44,7 +44,7 @@ def add_parser(subparsers: Subparsers) -> None:
     parser.add_argument(
         "--keep",
         action="store_true",
-        help="print the addresses of the metrics and the dashboard, keep running until Ctrl-C, then verify again",
+        help="print the addresses of the metrics and the status page, keep running until Ctrl-C, then verify again",
     )
     parser.set_defaults(func=demo, keeps_running=True)
 

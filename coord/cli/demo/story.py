@@ -134,7 +134,8 @@ class Story:
             self._workers.send("resume", *NAMES)
             for name in NAMES:
                 address = self._address(name)
-                self._print(f"{name} serves metrics at http://{address}/metrics and the dashboard at http://{address}/")
+                url = f"http://{address}/"
+                self._print(f"{name} serves metrics at {url}metrics and the status page at {url}")
             self._print("running until Ctrl-C", BOLD)
             while True:
                 self._workers.new_entries()  # notices a failure; keeping the entries would fill the memory

@@ -136,7 +136,7 @@ def test_keep_runs_until_ctrl_c_despite_a_long_tmpdir(workdir: Path, terminal: S
     demo = terminal("demo", "--keep", program=(sys.executable, "-c", SHORT_PAUSES), TMPDIR=str(long))
     for step in ("is elected leader", "killed the leader", "running until Ctrl-C"):
         demo.wait_until(lambda shown, step=step: step in shown)
-    addresses = re.findall(r"metrics at (\S+) and the dashboard at (\S+)", demo.shown)
+    addresses = re.findall(r"metrics at (\S+) and the status page at (\S+)", demo.shown)
     assert len(addresses) == 3
     for metrics, dashboard in addresses:
         until(lambda url=metrics: "coord_election_has_leader" in fetch(url), "the metrics are served")

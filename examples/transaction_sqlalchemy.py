@@ -1,6 +1,6 @@
 """Use a SQLAlchemy Session in a transaction with the config map. Requires `pip install sqlalchemy`."""
 
-from sqlalchemy import create_engine, select
+from sqlalchemy import NullPool, create_engine, select
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, sessionmaker
 
 import coord
@@ -19,7 +19,8 @@ with coord.from_env(data_dir="shared") as here:
     engine = create_engine("sqlite:///example.db")
     Base.metadata.create_all(engine)
     Session = sessionmaker(engine)
-    here.transactions.register("orders", connect=Session)
+    # Recovery runs in the background, so it gets connections that do not come from the application's pool.
+    here.transactions.register("orders", connect=create_engine(engine.url, poolclass=NullPool).connect)
     for order in (1, 2):
         try:
             with Session() as session, here.transaction() as tx:

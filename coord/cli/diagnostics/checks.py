@@ -13,7 +13,7 @@ import shlex
 import shutil
 import socket
 from collections.abc import Mapping, Sequence
-from contextlib import closing, suppress
+from contextlib import suppress
 from dataclasses import dataclass, field
 from importlib import metadata
 from typing import Any
@@ -30,7 +30,6 @@ from coord._consensus.security.keys import Keys, check_keys
 from coord._consensus.storage.directory import IDENTITY, LOCK, DamagedIdentity, read_identity
 from coord._consensus.storage.files import OsFiles
 from coord._consensus.storage.holder import holder_advice
-from coord._consensus.storage.offline import read_stopped
 from coord._consensus.wire import version
 from coord._host.access import service_user
 from coord._host.processes import can_inspect_processes
@@ -265,13 +264,11 @@ def check_response(setup: MemberSetup) -> Finding | None:
 
 def check_unknown_group(setup: MemberSetup) -> Finding | None:
     """Return a finding if neither the settings nor a running member describe the directory's group."""
-    if setup.reported is not None or setup.wanted_voters:
-        return None
-    if setup.name is not None and (setup.bind is not None or not _has_stored_peers(setup.data_dir)):
+    if setup.name is not None or setup.reported is not None or setup.wanted_voters:
         return None
     if setup.control_error is not None:
         return check_response(setup)
-    why = "The network and the group were not checked, because the member's settings were not passed."
+    why = "The network and the group were not checked, because no settings were passed."
     try:
         identity = read_identity(OsFiles(), setup.data_dir)
     except NotADirectoryError:
@@ -284,20 +281,12 @@ def check_unknown_group(setup: MemberSetup) -> Finding | None:
         return None
     return Finding(
         "health",
-        # A service may run this command before its start, and pass the addresses in its code.
-        ERROR if setup.name is None else WARNING,
+        ERROR,
         f"member {identity.name!r} is not running",
         why,
         "Start the application, or run this command on another host. "
         f"To check a stopped member, pass its settings: --name {identity.name}, --bind, --peers ...",
     )
-
-
-def _has_stored_peers(path: str) -> bool:
-    """Return whether the stored group has other members. A separate check reports unreadable data."""
-    with suppress(OSError, ValueError, CoordError), closing(read_stopped(path)) as stopped:
-        return stopped.membership is not None and len(stopped.membership.members) > 1
-    return False
 
 
 def existing_parent(path: str) -> str:

@@ -37,6 +37,24 @@ def check_last_start(setup: MemberSetup) -> Finding | None:
     )
 
 
+def check_stored_peers(setup: MemberSetup) -> Finding | None:
+    """Return a finding if the settings describe a single member, but the stored group has others."""
+    if setup.reported is not None or setup.bind is not None or setup.peers:
+        return None
+    # `check_data` reports unreadable data.
+    with suppress(OSError, ValueError, CoordError), closing(read_stopped(setup.data_dir)) as stopped:
+        if stopped.membership is not None and (count := len(stopped.membership.members)) > 1:
+            # A service may run this command before its start, and pass the addresses in its code.
+            return Finding(
+                "port",
+                WARNING,
+                f"no listen address is set, but the stored group has {count} members",
+                "The other members cannot connect without it, and were not checked.",
+                "Restore the member's settings, or pass its --bind and --peers to this command.",
+            )
+    return None
+
+
 def check_data(path: str) -> Finding | None:
     """Verify the log and the snapshot as a start does. Returns None if the directory has no data that a start needs."""
     # A member may start or compact its log during a read, which looks like damage. Real damage stays the same.

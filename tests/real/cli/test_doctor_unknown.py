@@ -94,8 +94,10 @@ def test_a_name_alone_describes_only_a_member_without_peers(workdir):
     with coord.Node("a", bind=peers["a"], peers={"a": peers["a"]}, data_dir=workdir / "a", registry=None) as node:
         node.cluster.add("b", peers["b"], learner=True, timeout=MAX_WAIT)
     found = marks(workdir / "a", "--name", "a")
-    assert found["health"] == WARNING
-    assert not found.keys() & {"port", "members", "voters"}, "these would describe a group of one member"
+    assert found["port"] == WARNING
+    assert not found.keys() & {"members", "voters"}, "these would describe a group of one member"
+    assert marks(workdir / "a", "--name", "b")["directory"] == ERROR
+    assert marks(workdir / "a", "--name", "a", "--key", str(workdir / "missing"))["keys"] == ERROR
 
 
 @pytest.mark.parametrize(

@@ -163,7 +163,8 @@ def _refusal(environ: dict[str, Any]) -> Response | None:
         "This path is served only on loopback, because it has no login and can show data from your users' requests. "
         f"Other machines can read {', '.join(_OPEN_PATHS)} and {_ELECTED}NAME. To see the status page, forward the "
         f"port, as with `ssh -L {port}:127.0.0.1:{port} HOST` or `kubectl port-forward POD {port}`. You can also run "
-        "`coord status` on that machine or in that container, or mount the dashboard behind your application's login.",
+        "`coord status` on that machine or in that container, or mount the admin page behind your application's "
+        "login.",
     )
 
 

@@ -197,7 +197,8 @@ def refuse_replaced(directory: str) -> None:
             f"Cannot create a group in {directory!r}, because process {pid} replaces that data directory through "
             f"{source}. The two processes would share no locks, leaders or jobs. Give this process the same COORD_* "
             "variables. A cron job does not inherit those of a service. For a separate group, choose another "
-            "directory, or name this one in this process's own COORD_DATA_DIR."
+            "directory. With from_env or `coord node`, you can instead name this directory in this process's own "
+            "COORD_DATA_DIR."
         )
 
 

@@ -83,7 +83,8 @@ def _as_member_or_client(settings: Settings, probe_timeout: float) -> coord.Clie
     # Without a majority of other members, `enter` must try the disk again.
     if _probe(settings, _LATER_PROBE) is None:
         raise coord.Unavailable(
-            "The disk is full, and the other members are not a majority. Free some space or inodes."
+            "The disk is full, and the other members are not a majority. "
+            "Free some space or inodes outside the data directory."
         )
     return connect(settings, _LATER_PROBE)
 

@@ -75,7 +75,7 @@ def test_every_written_field_is_read_back(one, two):
     one.take_leader()
     one.update_leader(one.get_cluster(), 99, {"slot": 7}, {"one": "url"})
     one.set_history_value('[[1, 2, "why"]]')
-    one.manual_failover("one", "two")
+    one.manual_failover("one", "two", None)
     found = two.get_cluster()
     assert (found.initialize, found.status.last_lsn, found.status.slots) == ("4711", 99, {"slot": 7})
     assert (found.failsafe, found.history.lines, found.failover.candidate) == ({"one": "url"}, [[1, 2, "why"]], "two")

@@ -10,6 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+import patroni.postgresql  # noqa: F401  # Patroni 5.0 has an import cycle, which fails if it starts at the validator
 import yaml
 from patroni import dcs, validator
 from patroni.config import Config

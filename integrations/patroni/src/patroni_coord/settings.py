@@ -16,7 +16,7 @@ from coord._text.strings import split_list
 
 _PREFIX = "PATRONI_COORD_"
 #: Settings that Patroni copies into the section of every store.
-_FROM_PATRONI = {"namespace", "name", "scope", "loop_wait", "patronictl", "ttl", "retry_timeout"}
+_FROM_PATRONI = {"namespace", "name", "scope", "site", "loop_wait", "patronictl", "ttl", "retry_timeout"}
 
 
 @dataclass(frozen=True)

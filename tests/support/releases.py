@@ -11,7 +11,7 @@ RELEASE_0_11 = "f31f8bb3"
 #: The release before the changelog's first section, to which users must be able to roll back.
 PREVIOUS = RELEASE_0_11
 #: The newest protocol version of each release.
-RELEASES = {RELEASE_0_11: 6}
+RELEASES = {RELEASE_0_11: 6, "0ce99d9f": 6}
 
 
 def unpack(commit: str, parent: Path) -> Path:

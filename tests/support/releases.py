@@ -7,11 +7,11 @@ import pytest
 
 from support.checkout import ROOT
 
-RELEASE_0_11 = "f31f8bb3"
+RELEASE_0_12 = "ab07858d"
 #: The release before the changelog's first section, to which users must be able to roll back.
-PREVIOUS = RELEASE_0_11
+PREVIOUS = RELEASE_0_12
 #: The newest protocol version of each release.
-RELEASES = {RELEASE_0_11: 6, "0ce99d9f": 6}
+RELEASES = {RELEASE_0_12: 6}
 
 
 def unpack(commit: str, parent: Path) -> Path:

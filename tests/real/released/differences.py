@@ -16,21 +16,4 @@ class Difference(NamedTuple):
     upgrade_step: str = ""
 
 
-DIFFERENCES: dict[str, Difference] = {
-    "leader_function_without_parameter": Difference(
-        "Its work would continue beside the next leader's.",
-        {"exit_code": 1, "traceback": True},
-        "cannot learn that its term has ended",
-    ),
-    "mistake_config_habits": Difference(
-        "A direct write in an empty transaction was not part of that transaction.",
-        {"exit_code": 1, "traceback": True, "warnings": ["coord.usage WARNING"]},
-        "in the block of a transaction that is still empty",
-    ),
-    "mistake_hook_returns_while_leading": Difference(
-        "Nothing stops the work that it has started.",
-        {"warnings": ["coord.locks WARNING"]},
-        "returned while it leads election",
-    ),
-    "schedule_declared_again": Difference("A reload replaces a schedule without a warning.", {"warnings": []}),
-}
+DIFFERENCES: dict[str, Difference] = {}

@@ -103,13 +103,16 @@ async def _run_async(steps: AsyncGenerator[object], leadership: Leadership, name
         with callback_scope():
             if await anext(steps, _ENDED) is _ENDED:
                 return
+        task = asyncio.current_task()
         try:
-            task = asyncio.current_task()
-            if task is not None and task.cancelling() and leadership.stopping.is_set():
+            if task.cancelling() and leadership.stopping.is_set():
                 await asyncio.sleep(0)  # the cancellation is pending, or the function has swallowed it
                 raise asyncio.CancelledError
             await asyncio.Future()
         except asyncio.CancelledError:
+            # A task group or a timeout in the cleanup would take a cancellation that is still counted for a new one.
+            while task.uncancel():
+                pass
             _check_ended(await anext(steps, _ENDED), name)
             if not leadership.stopping.is_set():
                 raise  # the event loop is ending, which is a failure

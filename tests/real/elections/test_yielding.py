@@ -102,6 +102,38 @@ def test_a_cancellation_that_was_swallowed_before_the_yield_still_ends_the_funct
     assert steps == ["start", "stop"]
 
 
+@pytest.mark.parametrize("kind", ["election", "shard", "anyio"])
+def test_the_code_after_a_task_group_around_the_yield_runs(node, kind):
+    steps = []
+
+    async def with_asyncio(leadership):
+        async with asyncio.TaskGroup() as group:
+            group.create_task(asyncio.Event().wait())
+            steps.append("start")
+            yield
+            group.cancel()
+        await asyncio.sleep(0.01)
+        steps.append(asyncio.current_task().cancelling())
+
+    async def with_anyio(leadership):
+        async with anyio.create_task_group() as group:
+            group.start_soon(anyio.sleep_forever)
+            steps.append("start")
+            yield
+            group.cancel_scope.cancel()
+        await asyncio.sleep(0.01)
+        steps.append(asyncio.current_task().cancelling())
+
+    async def main(here):
+        handle = declare(here, kind, with_anyio if kind == "anyio" else with_asyncio)
+        await asyncio.to_thread(until, lambda: steps)
+        assert await handle.close()
+
+    anyio = pytest.importorskip("anyio") if kind == "anyio" else None
+    run(node, main)
+    assert steps == ["start", 0]
+
+
 def test_the_wrappers_surround_an_async_generator_in_its_task(node):
     tasks = []
 

@@ -105,8 +105,34 @@ def test_a_function_that_has_returned_counts_as_working(group, caplog):
 
     resign()
     group.run(60)
-    assert len(terms) == 2 and not problems(group)
+    assert len(terms) == 2 and problems(group) == [problem]
     assert logged(caplog).count("returned while it leads") == 1
+
+    group["a"].election("leader").resign()
+    group.run(120)
+    assert not problems(group)
+
+
+@pytest.mark.parametrize("yields", [False, True])
+def test_a_function_that_has_returned_stays_a_problem_if_its_process_wins_after_each_outage(group, yields):
+    terms = []
+
+    def stop_nothing(leadership):
+        terms.append(leadership)
+        yield
+
+    group["a"].on_leader(stop_nothing if yields else terms.append)
+    group.run(60)
+    assert not problems(group)
+    for count in 2, 3:
+        group.partition(["a"])
+        group.run(30)
+        group.heal()
+        group.wait_until(lambda count=count: len(terms) == count, timeout=60)
+        group.run(15)
+        for _ in range(12):
+            group.run(4)
+            assert ["may still be working in a" in each for each in problems(group)] == ([] if yields else [True])
 
 
 def test_a_new_handle_acts_for_its_process(group):

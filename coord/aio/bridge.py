@@ -28,6 +28,7 @@ from coord._features.usage.callbacks import check_callable
 from coord._platform.clock import clock
 from coord._platform.forks import WeakOrderedSet
 from coord._platform.own_threads import new_thread
+from coord.aio.awaited_tasks import exempt_this_task
 from coord.aio.callbacks import Callbacks, block_on, hook_thread
 from coord.errors import Unavailable, not_ready
 
@@ -187,7 +188,9 @@ class Bridge:
         """
         self.callbacks.bind()
         exempt_this_callback()
-        return outcome_of(spawn(partial(function, *arguments), hook_thread()))
+        call = outcome_of(spawn(partial(function, *arguments), hook_thread()))
+        exempt_this_task(call)
+        return call
 
     async def wait[T](self, function: Callable[[], T], undo: Callable[[], object] | None = None) -> T:
         """Run a call that may block indefinitely on a dedicated thread. Cancelling the task interrupts the call.

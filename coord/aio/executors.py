@@ -10,9 +10,8 @@ would replace the application's, and would miss the other executors.
 import asyncio
 import socket
 from asyncio import current_task, get_running_loop
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
-from contextlib import contextmanager
 from contextvars import Context, ContextVar
 from functools import partial
 from inspect import iscoroutinefunction, ismethod
@@ -21,6 +20,7 @@ from weakref import ref
 
 from coord._features.locks.left_calls import ExecutorCall, LeftCalls
 from coord._features.running.enclosing import enclosing_works
+from coord.aio.call_graph import has_stopped_waiting, is_in_as_completed, waiters_of
 
 #: A marker for each block and function around the running code. Child tasks inherit it, as those of `gather` must. A
 #: marker is emptied at the end of its block, which may happen in another context.
@@ -47,17 +47,15 @@ def track(left: LeftCalls) -> Callable[[], None]:
     return end
 
 
-@contextmanager
-def tracking(left: LeftCalls) -> Iterator[None]:
-    """Apply `track` to a block."""
-    end = track(left)
-    try:
-        yield
-    except BaseException:
-        left.add_awaited()
-        raise
-    finally:
-        end()
+def leave_context(left: LeftCalls) -> None:
+    """End `track` for the current context, but not for its earlier copies."""
+    _markers.set(tuple(marker for marker in _markers.get() if left not in marker))
+
+
+def tasks_under(left: LeftCalls, loop: asyncio.AbstractEventLoop) -> list[asyncio.Task[Any]]:
+    """Return the unfinished tasks that have inherited the context of `track`, including the tracked task itself."""
+    marker = [left]
+    return [task for task in asyncio.all_tasks(loop) if marker in task.get_context().get(_markers, ())]
 
 
 class _RunInExecutor:
@@ -96,39 +94,6 @@ def _is_exempt(function: Any, loop: asyncio.AbstractEventLoop) -> bool:
         # In debug mode, the loop looks names up in a method of its own.
         return function.__self__ is loop or str(getattr(function, "__module__", "")).startswith("coord.")
     return function is socket.getaddrinfo or function is socket.getnameinfo
-
-
-def _waiters(future: asyncio.Future[Any]) -> dict[object, list[asyncio.Future[Any]]]:
-    """Return the tasks that await `future`, each with the futures on the way that it awaits directly."""
-    try:
-        graph = asyncio.capture_call_graph(future, limit=0)
-    except RecursionError:  # asyncio does not detect tasks that await each other
-        return {}
-    waiters: dict[object, list[asyncio.Future[Any]]] = {}
-    graphs = [] if graph is None else [graph]
-    for graph in graphs:
-        graphs += graph.awaited_by
-        for waiter in graph.awaited_by:
-            waiters.setdefault(waiter.future, []).append(graph.future)
-    return waiters
-
-
-def _has_stopped_waiting(task: object, futures: list[asyncio.Future[Any]]) -> bool:
-    """Return whether `task`, whose work is ending with an exception, no longer awaits one of `futures`.
-
-    The exception has ended every real wait. A link that remains in the call graph leads to a background task: that of
-    a task group around the work, or of a `gather` or `shield` whose result was never awaited.
-    """
-    return any(future not in _waiters(future).get(task, ()) for future in futures)
-
-
-def _is_in_as_completed(task: Any) -> bool:
-    """Return whether `task` is waiting in `as_completed`, the only real wait whose links outlast an exception."""
-    graph = asyncio.capture_call_graph(task)
-    iterator: type = type(asyncio.as_completed(()))
-    return graph is not None and any(
-        entry.frame.f_code.co_qualname.startswith(f"{iterator.__qualname__}.") for entry in graph.call_stack
-    )
 
 
 class _Tracked(partial[Any]):
@@ -173,11 +138,11 @@ class _Outcome(asyncio.Future[Any]):
         """Record the call in each owner whose task awaits it. Return whether no owner remains to be checked."""
         if self.done():
             return True
-        call, waiters = self._call, _waiters(self)
+        call, waiters = self._call, waiters_of(self)
         for owner in call.owners:
             if owner.task is not None and (futures := waiters.get(task := owner.task())):
-                is_certain = task is not current_task() and _is_in_as_completed(task)
-                owner.awaited_calls[call] = None if is_certain else partial(_has_stopped_waiting, task, futures)
+                is_certain = task is not current_task() and is_in_as_completed(task)
+                owner.awaited_calls[call] = None if is_certain else partial(has_stopped_waiting, task, futures)
                 self._awaiting.add(owner)
         return self._awaiting.issuperset(call.owners)
 

@@ -36,8 +36,8 @@ from coord._features.signatures import JobParameters, JobResult, P, T
 from coord._features.usage.callbacks import check_callable, check_result, is_async
 from coord._logs.logs import Log
 from coord._logs.warn_once import WarnOnce
+from coord.aio.awaited_tasks import Trigger, tracking
 from coord.aio.bridge import Bridge, spawn
-from coord.aio.executors import tracking
 from coord.aio.lock import acquire
 from coord.aio.overruns import overrun_timer
 
@@ -284,7 +284,7 @@ async def _execute(bridge: Bridge, job: JobSettings, run: JobInvocation, call: C
         hold = run.holds.first
         left = LeftCalls(state_of(hold))
         try:
-            with tracking(left):
+            with tracking(left, Trigger.ANY_CANCELLATION):
                 result = await _await_function(run, hold, call) if await bridge.query(run.begin) else None
         except GeneratorExit:
             # The task is being garbage-collected, because its event loop was closed without cancelling it.

@@ -28,6 +28,7 @@ from coord._features.locks.hold_state import state_of
 from coord._features.locks.left_calls import LeftCalls
 from coord._features.usage.callbacks import check_result
 from coord._platform.interrupts import interrupt_in
+from coord.aio.awaited_tasks import tracking
 from coord.aio.bridge import Bridge
 from coord.aio.callbacks import block_on
 from coord.aio.jobs import AsyncJobDecorator, async_methods, execute, reporting_cancellation
@@ -93,7 +94,7 @@ class AsyncSchedule(Schedule):
             with left.awaited():
                 try:
                     with run.holds.cancellable():
-                        block_on(coroutine, loop, "schedule", hold.stopping, overrun_timer(hold), left)
+                        block_on(coroutine, loop, "schedule", hold.stopping, overrun_timer(hold), tracking(left))
                 except CancelledError:
                     hold.check()
                     raise

@@ -1,7 +1,8 @@
 """The executor calls that a cancellation or an exception has left running under a hold.
 
 Neither stops the thread that a task was awaiting, so the hold must outlast the task. `coord.aio.executors` finds these
-calls. This module does not import asyncio, because synchronous stops use it too.
+calls, and `coord.aio.awaited_tasks` adds an entry for each task that a leader or a job leaves. This module does not
+import asyncio, because synchronous stops use it too.
 """
 
 import threading

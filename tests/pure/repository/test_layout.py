@@ -474,7 +474,7 @@ FRAME_READERS = {
     ),
     "coord._concurrency.event_loops": ({"get_stack"}, "an ended task keeps a stack only if it has failed"),
     "coord.aio.schedule": ({"walk_tb", "f_code"}, "only its traceback shows that an exit came from a signal handler"),
-    "coord.aio.executors": ({"capture_call_graph", "f_code"}, "asyncio's call graph shows what another task awaits"),
+    "coord.aio.call_graph": ({"capture_call_graph", "f_code"}, "asyncio's call graph shows what another task awaits"),
 }
 
 

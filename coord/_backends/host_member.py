@@ -16,7 +16,6 @@ from coord._coordinator.coordinator import Coordinator, set_backend
 from coord._coordinator.health import why_not_accepting
 from coord._features.calls.caller import Caller
 from coord._member.replica import Replica, member_of
-from coord._member.worker_versions import WorkerVersions
 from coord._platform.clock import clock
 from coord._platform.interrupts import ignoring
 from coord.errors import CoordError
@@ -77,10 +76,6 @@ class HostMember(MemberBackend):
             replica.vacancies.remember(election, active_at)
         if self.config.voters:
             elastic_member.serve_host(replica, loop, directory, self.group)
-        versions = WorkerVersions(replica, directory.path, loop.transport.is_worker)
-        versions.update()  # before the first loop iteration, which may raise the cluster protocol version
-        loop.essential_tasks.append(versions.update)
-        replica.inbox.rejected_frame_hooks.append(versions.on_rejected_frame)
         return replica
 
     def _leave(self, loop: Loop, deadline: float, end_session: bool) -> None:

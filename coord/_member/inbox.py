@@ -87,8 +87,6 @@ class Inbox:
         self._referrals, self._discovery, self._freshness = referrals, discovery, freshness
         self._membership_requests, self._registers, self._elastic = membership_requests, registers, elastic
         self._replica = replica
-        #: Called with each frame that `decode` rejects.
-        self.rejected_frame_hooks = [discovery.on_rejected_frame]
         self._known = replica.known_headers
 
     def receive(self, frames: Sequence[Arrival]) -> bool:
@@ -118,8 +116,7 @@ class Inbox:
             if not is_joining and replica.counters.dropped(error.reason):
                 _log.warning("%s: dropped a frame: %s (logged only once per reason)", replica.identity.name, error)
             self._refusals.answer(error.unknown_peer)
-            for on_rejected_frame in self.rejected_frame_hooks:
-                on_rejected_frame(frame)
+            self._discovery.on_rejected_frame(frame)
             return
         if type(message) is Unknown and names_incarnation(frame) and same_cluster(sender, replica.identity):
             replica.core.refused_by(replica.now, sender.name, sender.incarnation, message.reason)

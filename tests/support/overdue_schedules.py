@@ -2,12 +2,8 @@
 
 import time
 
+from coord._extensions.jobs.plan import next_fields
 from coord._records.timetable import Timetable
-
-try:
-    from coord._extensions.jobs.plan import next_fields
-except ModuleNotFoundError:  # the previous release runs this module too
-    from coord._features.jobs.plan import next_fields
 
 #: Seconds. No due time of this period falls into a test.
 LONG_PERIOD = 10_000_000

@@ -21,8 +21,6 @@ PREFIX = "alive-"
 _MEMBER = "member-"
 #: The prefix of a second lock, which marks the worker with that name as a `coord` command or a temporary client.
 COMMAND = "command-"
-#: The protocol version of a worker that could not write its file.
-_VERSION_IF_EMPTY = 2
 #: The size of the version field. The stamp follows it.
 _VERSION_BYTES = 8
 _STAMP_BYTES_MAX = 160
@@ -41,7 +39,8 @@ class LivenessLock(LockFile):
         """Acquire the lock.
 
         name: a name that is unique to this run of the process.
-        version: for a worker, the newest protocol version that it supports.
+        version: for a worker, the newest protocol version that it supports. A release with a newer protocol needs it to
+            find the workers that could no longer run the member.
         """
         super().__init__()
         self._key = os.getpid(), directory, name
@@ -57,7 +56,7 @@ class LivenessLock(LockFile):
             return
         _acquired.add(self._key)
         field = b"" if version is None else b"%d\n" % version
-        with ignoring(OSError):  # on a full disk this process counts as one of an older release, which is safe
+        with ignoring(OSError):  # on a full disk the stamp is missing, so no process concludes that this one died
             self.write(field.ljust(_VERSION_BYTES) + _stamp(file_id))
 
     def release(self) -> None:
@@ -142,29 +141,6 @@ def acquire_member_lock(directory: str) -> tuple[LivenessLock, bool]:
 def exists(directory: str, name: str) -> bool:
     """Return whether the file of the liveness lock `name` exists."""
     return os.path.lexists(_path(directory, name))
-
-
-def versions_below(directory: str, limit: int) -> set[int]:
-    """Return the protocol versions of the running workers, omitting versions at or above `limit`.
-
-    A worker's version is the highest version that it supports.
-
-    Raises OSError if the directory cannot be read.
-    """
-    versions = set()
-    for file in os.listdir(directory):
-        name = file.removeprefix(PREFIX)
-        if name == file or name.startswith(_MEMBER):
-            continue
-        try:
-            with open_stream(f"{directory}/{file}", os.O_RDONLY | NO_FOLLOW, "rb") as opened:
-                text = opened.read(_VERSION_BYTES).strip()
-        except FileNotFoundError, PermissionError:
-            continue  # it has just ended, or another user left it behind
-        version = int(text) if text.isdigit() else _VERSION_IF_EMPTY
-        if version < limit and is_held(directory, name):
-            versions.add(version)
-    return versions
 
 
 def sweep(directory: str, keep: Container[str] = ()) -> None:

@@ -52,7 +52,6 @@ class WorkerProcess(ScriptProcess):
         self.link, self.is_pooled = Link(port), is_pooled
         url = f"postgresql://app@127.0.0.1:{self.link.port}/one?sslmode=disable&gssencmode=disable"
         script = Path(__file__).with_name("worker.py")
-        settings["is_older"] = self.is_older
         super().__init__(script, name, directory, url=url, directory=str(directory), **settings)
         if release is not None:
             paths = [str(unpack(release, directory)), *filter(None, sys.path)]

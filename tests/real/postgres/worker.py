@@ -27,15 +27,13 @@ def _shared_key():
 
 
 class Worker:
-    def __init__(self, name, options, url, directory, short_gate, machine, is_older):
+    def __init__(self, name, options, url, directory, short_gate, machine):
         """short_gate: a new epoch waits only for the old leases, and not for clock skew.
         machine: workers notice each other's death only if they have the same number.
-        is_older: the worker runs an earlier release, whose default reads may be stale.
         """
         os.environ["TMPDIR"] = f"{directory}/machine-{machine}"
         os.makedirs(os.environ["TMPDIR"], exist_ok=True)
         self._name, self._url, self._options = name, url, options
-        self._read_options = {"linearizable": True} if is_older else {}
         self._history = history.History(process=name, path=f"{directory}/{name}.history")
         self._locks = Recorder(f"{directory}/{name}.locks", name)
         self._numbers, self._holds, self._offset = itertools.count(), {}, 0.0
@@ -90,7 +88,7 @@ class Worker:
         """Make a default read, which is checked as linearizable too."""
         operation = self._begin_read(key)
         try:
-            value = self._here.config.get(key, **self._read_options)
+            value = self._here.config.get(key)
         except coord.Unavailable:
             self._history.failed(operation)
             raise

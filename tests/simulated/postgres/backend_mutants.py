@@ -134,16 +134,6 @@ MUTANTS = {
         "stopped process",
         Edit(LogState, "common_protocol", " or self.machine.locks.gate.opens_at", ""),
     ),
-    "an expiry raises the protocol version": Mutant(
-        "older_worker_returns_late_from_an_outage",
-        "stopped process",
-        Edit(LogState, "_expire", "self._await_return([session])", "pass"),
-    ),
-    "the end of the wait raises the protocol version": Mutant(
-        "older_worker_returns_late_from_an_outage",
-        "stopped process",
-        Edit(LogState, "_begin_epoch", "self._await_return(machine.sessions)", "pass"),
-    ),
     "an epoch repeats a lost upgrade": Mutant(
         "newer_worker_recovers_a_lost_upgrade",
         "stopped process",

@@ -288,21 +288,6 @@ def restart_beside_an_older_worker(group: Group) -> None:
     require(new.is_valid(held), "lost lock", "after the upgrade")
 
 
-@scenario
-def older_worker_returns_late_from_an_outage(group: Group) -> None:
-    """Its session ends first by silence, and then by a restart. Finally, it does not return."""
-    old = _start_on_older_log(group)
-    new = group.start()
-    new.link.blocked_until = group.timeline.now + 20
-    old.link.blocked_until = group.timeline.now + 40
-    group.hold(old, within=45)
-    old.link.blocked_until = group.timeline.now + 90
-    _restart(group)
-    group.hold(old, "free", within=95)
-    old.kill()
-    group.until(lambda: new.engine.protocol_version == NEWEST, 330, "the upgrade")
-
-
 def _lose_the_upgrade(group: Group) -> Worker:
     """Lose the row that raised the protocol version, an epoch and a grant. Return the frozen holder."""
     _start_on_older_log(group).stop()

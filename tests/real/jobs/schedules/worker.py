@@ -11,12 +11,8 @@ from contextlib import suppress
 from pathlib import Path
 
 import coord
+from coord._host import processes
 from support.overdue_schedules import LONG_PERIOD, key_after_outage
-
-try:
-    from coord._host import processes
-except ModuleNotFoundError:  # the previous release runs this module too
-    from coord._platform import processes
 
 SETTINGS = json.loads(os.environ["SCHEDULING"])
 _DIRECTORY = Path(SETTINGS["directory"])

@@ -9,13 +9,9 @@ import traceback
 from wsgiref.util import setup_testing_defaults
 
 import coord
+from coord._extensions.transactions.participants.adapt import adapt
 from coord.contrib import dashboard
 from coord.testing.participants import HookedParticipant
-
-try:
-    from coord._features.transactions.participants.adapt import adapt
-except ModuleNotFoundError:  # the module has moved since 0.11.0
-    from coord._extensions.transactions.participants.adapt import adapt
 
 
 def pin():

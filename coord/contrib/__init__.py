@@ -1,1 +1,4 @@
-"""Integrations with Celery, systemd and tooz. `import coord` does not load them, so they may import their framework."""
+"""Integrations with Django, Flask, ASGI and WSGI applications, Celery, systemd and tooz, and the admin page.
+
+`import coord` does not load them, so they may import their framework.
+"""

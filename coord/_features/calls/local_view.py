@@ -326,8 +326,6 @@ class LocalView(ABC):
         )
         return found
 
-    # -- not part of `GroupView`
-
     def sessions(self, timeout: float) -> list[SessionRow]:
         loop, deadline = self._loop, self._caller.shared_deadline(self._loop, timeout)
         self._await_data(deadline)

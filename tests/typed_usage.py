@@ -36,6 +36,9 @@ def locks() -> None:
     assert_type(here.default_timeout, float)
     here.config.put("k", here.config.get("k", 0) + 1, ttl=MINUTE)
     here.get("k")  # type: ignore[attr-defined]
+    assert_type(here.health().why_not_ready(), str)
+    here.health().ready()  # type: ignore[attr-defined]
+    there.health().ready()  # type: ignore[attr-defined]
 
 
 def increment(value: int) -> int:

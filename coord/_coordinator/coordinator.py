@@ -184,8 +184,8 @@ class Coordinator:
     def health(self) -> Health:
         """Return the health checks for probes.
 
-        `alive()`, `ready()` and `leads()` each return within about a second: "" on success, or the reason for the
-        failure.
+        `why_not_alive()`, `why_not_ready()` and `why_not_raft_leader()` each return within about a second: "" on
+        success, or the reason for the failure.
         """
         return backend_of(self).health()
 

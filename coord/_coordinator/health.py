@@ -7,22 +7,20 @@ They return promptly even if the background thread hangs or the group is down. `
 from __future__ import annotations
 
 import json
-import sys
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from coord._client.remote.lock_probe import LockProbe
-from coord._consensus.names import OWN_PREFIX
 from coord._consensus.raft.roles import LEADER
 from coord._extensions.dashboard.job_cache import JOB_CACHE, Listing
 from coord._extensions.dashboard.job_rows import job_details, job_row
 from coord._features.calls.caller import Caller
 from coord._features.elections.local_leader import LocalHost, ReadHolders, why_not_elected
 from coord._features.problem import Problem
+from coord._features.usage import guesses
 from coord._lifecycle.lifecycle import State
 from coord._member.replica import Replica, member_of
 from coord._member.status import OLD_SECONDS
@@ -33,14 +31,12 @@ from coord._reporting.group_facts import GroupFacts
 from coord._reporting.member_problems import cannot_commit, why_no_commit
 from coord._reporting.problem_fields import problem_fields
 from coord._reporting.redaction import redacted_reason, redacted_report
-from coord._reporting.state_report import ROWS_MAX
 from coord._reporting.survey_problems import clock_error
 from coord.errors import CoordError, Unavailable
 from coord.transports.zeromq import ZeroMQTransport
 
 if TYPE_CHECKING:
     from coord._client.loop import Loop
-    from coord._consensus.wire.client_messages import QueryResponse
     from coord._features.calls.remote_view import RemoteView
 
 #: How long a probe waits for the loop or for a client's attached member, in seconds.
@@ -54,7 +50,8 @@ _REPORT_SECONDS = 0.5
 class Health(ABC):
     """The health checks of one coordinator.
 
-    Each check returns within about a second. The result is "" on success, and otherwise the reason for the failure.
+    Each check returns within about a second. The result is "" on success, and otherwise the reason for the failure, as
+    in `if reason := health.why_not_ready(): ...`.
     """
 
     _backend: BackendName = "members"
@@ -67,8 +64,11 @@ class Health(ABC):
         self._report: dict[str, Any] = {}
         self._reported_at = float("-inf")
 
-    def alive(self) -> str:
-        """Check that the background thread is responsive. If this check fails, restart the process.
+    if not TYPE_CHECKING:  # a type checker would accept every name
+        __getattr__ = guesses.health_attribute
+
+    def why_not_alive(self) -> str:
+        """Return why the background thread is not responsive, or "" if it is. On a failure, restart the process.
 
         The check also passes before and during startup, and does not depend on the rest of the group.
         """
@@ -83,12 +83,15 @@ class Health(ABC):
             return str(error)
         return ""
 
-    def ready(self) -> str:
-        """Check that this process can use its group."""
+    def why_not_ready(self) -> str:
+        """Return why this process cannot use its group, or "" if it can."""
         return self._check_on_loop(lambda loop: self._why_not_ready(loop) or str(loop.local.own.refusal or ""))
 
-    def leads(self) -> str:
-        """Check that this coordinator's member is the group's leader."""
+    def why_not_raft_leader(self) -> str:
+        """Return why this coordinator's member is not the group's Raft leader, or "" if it is.
+
+        The Raft leader is unrelated to your elections. For those, use `Election.is_leader`.
+        """
         return self._check_on_loop(self._why_not_leader)
 
     def _elected(self, election: str) -> str:
@@ -269,7 +272,7 @@ class MemberHealth(Health):
 
 
 class ClientHealth(Health):
-    """The health checks of a client. With `coord.open`, `leads` passes if the host's shared member is the leader."""
+    """The health checks of a client. With `coord.open`, `why_not_raft_leader` refers to the host's shared member."""
 
     def __init__(
         self, caller: Caller, group: str, view: Callable[[], RemoteView], host: Callable[[], LocalHost]
@@ -282,9 +285,9 @@ class ClientHealth(Health):
         super().__init__(caller, group, host)
         self._view = view
 
-    def ready(self) -> str:
+    def why_not_ready(self) -> str:
         deadline = clock() + PROBE_SECONDS
-        if reason := super().ready():
+        if reason := super().why_not_ready():
             return reason
         try:
             return _why_stuck(self._view().group_facts(max(0.0, deadline - clock()) / 2))
@@ -306,9 +309,8 @@ class ClientHealth(Health):
         return f"{leader} leads" if leader else "this client knows of no leader"
 
     def _make_report(self, loop: Loop) -> dict[str, Any]:
-        query = partial(self._view().query, deadline=loop.clock() + PROBE_SECONDS, timeout=PROBE_SECONDS)
-        report: dict[str, Any] = json.loads(query("report").value)
-        return report if "own_key_count" in report else report | _application_keys(report, query)
+        report: dict[str, Any] = json.loads(self._view().query("report", timeout=PROBE_SECONDS).value)
+        return report
 
 
 class WorkerHealth(ClientHealth):
@@ -318,7 +320,7 @@ class WorkerHealth(ClientHealth):
     also be ready itself, unless the host is a spare.
     """
 
-    def ready(self) -> str:
+    def why_not_ready(self) -> str:
         try:
             self._started()
             view = self._view()
@@ -328,7 +330,7 @@ class WorkerHealth(ClientHealth):
                 return str(reason)
         except CoordError as error:
             return str(error)
-        return super().ready()
+        return super().why_not_ready()
 
 
 def overview_of(health: Health, seconds: float) -> dict[str, Any]:
@@ -363,22 +365,6 @@ def why_not_ready(replica: Replica) -> str:
     if error := replica.status.leader_connection_error():
         return f"the member is not up to date, because {error}"
     return f"the member's state is {age:.0f} s old" if age < float("inf") else "the member is catching up"
-
-
-def _application_keys(report: dict[str, Any], query: Callable[..., QueryResponse]) -> dict[str, Any]:
-    """Return the fields about keys for the report of a member of 0.11.0, which lists and counts coord's own too."""
-    listed, total = report["keys"], report["key_count"]
-    keys = [row for row in listed if not row["key"].startswith(OWN_PREFIX)]
-    count = total - (len(listed) - len(keys))
-    # A member that is catching up delays reads of keys. The rest of its report matters more than these fields.
-    with suppress(Unavailable):
-        if total > len(listed):
-            count = query("count_except", "", OWN_PREFIX).value
-        if listed and listed[-1]["key"] >= OWN_PREFIX and len(keys) < min(count, ROWS_MAX):
-            after = max(listed[-1]["key"], OWN_PREFIX + chr(sys.maxunicode))
-            _, _, rows = query("range", "", after, 0, False).value
-            keys += [{"key": row[0], "revision": row[2]} for row in rows if not row[0].startswith(OWN_PREFIX)]
-    return {"keys": keys[:ROWS_MAX], "key_count": count, "own_key_count": max(0, total - count)}
 
 
 def _why_stuck(facts: GroupFacts) -> str:

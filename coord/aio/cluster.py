@@ -2,12 +2,14 @@
 
 from datetime import timedelta
 from functools import partial
+from typing import TYPE_CHECKING
 
 from coord._concurrency.event_loops import outcome_of
 from coord._coordinator import health
 from coord._features import cluster
 from coord._features.calls.status import LeaderChange, Member
 from coord._features.problem import Problem
+from coord._features.usage import guesses
 from coord.aio.bridge import Bridge, spawn
 
 
@@ -76,17 +78,20 @@ class Health:
         """Wrap the synchronous health checks. Applications should call `Coordinator.health` instead."""
         self.sync = sync
 
-    async def alive(self) -> str:
-        """Check that the background thread is working. Restart the process if this check fails."""
-        return await outcome_of(spawn(self.sync.alive))
+    if not TYPE_CHECKING:  # a type checker would accept every name
+        __getattr__ = guesses.health_attribute
 
-    async def ready(self) -> str:
-        """Check that this process can use its group."""
-        return await outcome_of(spawn(self.sync.ready))
+    async def why_not_alive(self) -> str:
+        """Return why the background thread is not responsive, or "" if it is. On a failure, restart the process."""
+        return await outcome_of(spawn(self.sync.why_not_alive))
 
-    async def leads(self) -> str:
-        """Check that this process's member leads the group."""
-        return await outcome_of(spawn(self.sync.leads))
+    async def why_not_ready(self) -> str:
+        """Return why this process cannot use its group, or "" if it can."""
+        return await outcome_of(spawn(self.sync.why_not_ready))
+
+    async def why_not_raft_leader(self) -> str:
+        """Return why this coordinator's member is not the group's Raft leader, or "" if it is."""
+        return await outcome_of(spawn(self.sync.why_not_raft_leader))
 
     async def report(self) -> str:
         """Return the data for the admin page, as JSON."""

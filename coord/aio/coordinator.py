@@ -233,7 +233,7 @@ class Coordinator:
         return await self.cluster.members()
 
     def health(self) -> Health:
-        """Return the health checks for probes, such as `await health.ready()`."""
+        """Return the health checks for probes, such as `await health.why_not_ready()`."""
         return Health(self.sync.health())
 
     async def wait_ready(self, timeout: float | timedelta | None = None) -> bool:

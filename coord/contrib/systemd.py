@@ -1,8 +1,9 @@
 """Reports readiness and liveness to systemd, for services with `Type=notify`.
 
-coord sends `READY=1` once, and `STATUS=` on each change, and retries both every second if sending fails. `Health.ready`
-defines readiness. The coordinator's background thread sends `WATCHDOG=1` at least twice per `WatchdogSec`. If that
-thread hangs or ends, the watchdog expires and systemd restarts the service, so stop the coordinator last.
+coord sends `READY=1` once, and `STATUS=` on each change, and retries both every second if sending fails.
+`Health.why_not_ready` defines readiness. The coordinator's background thread sends `WATCHDOG=1` at least twice per
+`WatchdogSec`. If that thread hangs or ends, the watchdog expires and systemd restarts the service, so stop the
+coordinator last.
 
 Under a server with workers, every worker sends these notifications, so the unit needs `NotifyAccess=all`. The server
 may report readiness itself, which starts the watchdog, so a worker also sends pings while it waits for its group.
@@ -127,7 +128,7 @@ class _Notifier:
 
     def _update(self, executor: Dispatcher) -> None:
         """Send any change of the status to systemd, and schedule the next check."""
-        why_not = self._health.ready()
+        why_not = self._health.why_not_ready()
         status = why_not or self._role()
         if not self._loop.running:
             return
@@ -144,7 +145,7 @@ class _Notifier:
     def _role(self) -> str:
         if not isinstance(self._health, MemberHealth | ClientHealth):
             return "is connected to its group"  # PostgreSQL and etcd have no members that could lead
-        return "follows its leader" if self._health.leads() else "leads its group"
+        return "follows its leader" if self._health.why_not_raft_leader() else "leads its group"
 
 
 class _Sender:

@@ -27,6 +27,8 @@ _SPELLINGS = {
     }.items()
     for name in names.split()
 }
+#: These names suggest a bool, whereas a health check returns an empty string on success.
+_HEALTH_CHECKS = {"alive": "why_not_alive", "ready": "why_not_ready", "leads": "why_not_raft_leader"}
 
 
 def coordinator_attribute(self: object, name: str) -> Any:
@@ -34,6 +36,16 @@ def coordinator_attribute(self: object, name: str) -> Any:
     if name in _SPELLINGS:
         raise AttributeError(f"A coordinator has no attribute {name!r}. Use {_SPELLINGS[name].format(name)}.")
     return object.__getattribute__(self, name)  # raises the original error, which may come from a property
+
+
+def health_attribute(self: object, name: str) -> Any:
+    """The `__getattr__` of a coordinator's health checks."""
+    if name in _HEALTH_CHECKS:
+        raise AttributeError(
+            f"The health checks have no method {name}(). Call {_HEALTH_CHECKS[name]}(), which returns an empty string "
+            "on success, and otherwise the reason for the failure."
+        )
+    return object.__getattribute__(self, name)
 
 
 def package_hint(name: str, coordinator: type) -> str:

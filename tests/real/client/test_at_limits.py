@@ -162,7 +162,7 @@ def test_at_the_limit(limit: str, entry_point: str, directory: str) -> None:
         assert type(error) is kind
         assert here.wait_ready(0)
         if limit == "max_clients":
-            until(lambda: "max_clients=1" in here.health().ready(), "the member reports that it is full")
+            until(lambda: "max_clients=1" in here.health().why_not_ready(), "the member reports that it is full")
         free()
         until(lambda: error_of(refused) is None, "the refused call to succeed")
 
@@ -208,13 +208,15 @@ def test_at_max_sessions(entry_point: str, directory: str, monkeypatch: pytest.M
             assert type(error) is coord.QuotaExceeded and "max_sessions=16" in str(error), (name, error)
         with pytest.raises(coord.LockTimeout, match="max_sessions=16"), here.election("election").lead(0):
             pass
-        assert "max_sessions=16" in until(lambda: (why := here.health().ready()) and "starved" not in why and why)
+        assert "max_sessions=16" in until(
+            lambda: (why := here.health().why_not_ready()) and "starved" not in why and why
+        )
         assert not here.wait_ready(0) and not here.wait_ready(0.05)
         assert all_keys(here.config, linearizable=True) == []
 
         others[0].stop()
         assert here.wait_ready()
-        until(lambda: not here.health().ready(), "readiness")
+        until(lambda: not here.health().why_not_ready(), "readiness")
         assert all_keys(first.config, linearizable=True) == [], "a refused write took effect later"
         for call in calls.values():
             call()

@@ -18,8 +18,8 @@ def test_a_running_coordinator_is_alive_and_ready(here, fork):
     health = here.health()
     fork()
     assert here.wait_ready(MAX_WAIT) and here.wait_ready(0)
-    until(lambda: health.ready() == "", "readiness")
-    assert health.alive() == ""
+    until(lambda: health.why_not_ready() == "", "readiness")
+    assert health.why_not_alive() == ""
 
 
 @pytest.mark.posix
@@ -61,23 +61,25 @@ def test_the_problems_of_the_report_are_objects(here, other, prefix):
 
 
 @pytest.mark.not_on("single", "from_env")
-def test_leads_names_the_leader(entry, here):
+def test_why_not_raft_leader_names_the_leader(entry, here):
     external = "the leader is an etcd server" if entry.is_etcd else "a group in PostgreSQL has no leader"
-    until(lambda: here.health().leads() in ([external] if entry.is_external else ["a leads", "b leads"]))
+    until(lambda: here.health().why_not_raft_leader() in ([external] if entry.is_external else ["a leads", "b leads"]))
 
 
 def test_health_before_the_start_and_after_the_stop(entry, create):
     here = create()
     health = here.health()
-    assert health.alive() == ""
-    assert "not started" in health.ready() and "not started" in health.leads(), "a probe started the coordinator"
+    assert health.why_not_alive() == ""
+    assert "not started" in health.why_not_ready()
+    assert "not started" in health.why_not_raft_leader(), "a probe started the coordinator"
     assert "not started" in json.loads(health.report())["problem"]
     assert [problem.kind for problem in health.problems()] == ["unreachable"]
     with here:
-        until(lambda: health.ready() == "", "readiness")
+        until(lambda: health.why_not_ready() == "", "readiness")
         if not entry.is_client:
-            until(lambda: health.leads() == "", "the leadership of its member")
-    assert all("stopped" in reason for reason in (health.alive(), health.ready(), health.leads()))
+            until(lambda: health.why_not_raft_leader() == "", "the leadership of its member")
+    for check in health.why_not_alive, health.why_not_ready, health.why_not_raft_leader:
+        assert "stopped" in check()
     until(lambda: any("stopped" in problem.text for problem in health.problems()), "the end of the cached report")
     with pytest.raises(coord.ClosedError):
         here.wait_ready()

@@ -25,6 +25,6 @@ def test_each_test_starts_with_a_member_that_skips_syncs(deployment, here, other
 
 @pytest.mark.only_on("from_env")
 def test_the_member_leads_and_cannot_add_another(here):
-    until(lambda: here.health().leads() == "", "the member leads")
+    until(lambda: here.health().why_not_raft_leader() == "", "the member leads")
     with pytest.raises(coord.MembershipError, match="has no listen address"):
         here.cluster.add("d", "tcp://127.0.0.1:1")

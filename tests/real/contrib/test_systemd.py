@@ -66,7 +66,7 @@ def test_only_a_hanging_background_thread_stops_the_watchdog_pings(
     hanging = threading.Event()
     released = threading.Event()
     # The readiness check waits, as it does for a paused member.
-    monkeypatch.setattr(WorkerHealth, "ready", lambda health: released.wait() and "")
+    monkeypatch.setattr(WorkerHealth, "why_not_ready", lambda health: released.wait() and "")
     with ExitStack() as running:
         listener = running.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM))
         listener.bind(str(directory / "notify"))
@@ -129,9 +129,9 @@ def test_a_failed_notification_is_sent_again_and_logged_once(
     with (
         coord.from_env(data_dir=directory / "shared", options=STEADY, registry=None) as here,
         socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as listener,
-        mock.patch.object(WorkerHealth, "ready", return_value="") as check,
+        mock.patch.object(WorkerHealth, "why_not_ready", return_value="") as check,
     ):
-        until(lambda: not here.health().leads(), "the member leads")
+        until(lambda: not here.health().why_not_raft_leader(), "the member leads")
         systemd.notify(here)
         until(lambda: check.call_count > 3 and "cannot send" in caplog.text, "several attempts have failed")
         listener.bind(str(directory / "notify"))

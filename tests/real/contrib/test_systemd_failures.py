@@ -34,15 +34,15 @@ def path(directory, monkeypatch):
 
 @pytest.fixture
 def reason():
-    """Return the mock of a member's `Health.ready`, whose result is why the member is not ready."""
-    with mock.patch.object(MemberHealth, "ready", return_value="") as ready:
+    """Return the mock of a member's `Health.why_not_ready`, whose result is why the member is not ready."""
+    with mock.patch.object(MemberHealth, "why_not_ready", return_value="") as ready:
         yield ready
 
 
 @pytest.fixture
 def node(path, reason):
     with coord.Node("a", options=STEADY, registry=None) as node:
-        until(lambda: not node.health().leads(), "the member leads")
+        until(lambda: not node.health().why_not_raft_leader(), "the member leads")
         yield node
 
 

@@ -35,7 +35,9 @@ class Worker:
 
     def run(self) -> None:
         """Work until SIGTERM arrives. The caller must have blocked that signal."""
-        while self._here.health().ready():
+        health = self._here.health()
+        why_not_ready = getattr(health, "why_not_ready", None) or health.ready  # 0.12.0 runs this module too
+        while why_not_ready():
             if signal.sigtimedwait([signal.SIGTERM], 0.2):
                 return
         tasks = (self._write, self._lock, self._observe) if self._settings["pace"] else (self._observe,)

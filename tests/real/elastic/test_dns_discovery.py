@@ -240,7 +240,7 @@ def test_a_member_waits_for_a_name_that_does_not_resolve_and_reports_it(dns: Nam
 
     reason = "the DNS name orders.test does not resolve"
     with start(tmp_path, "127.0.0.1", free_port()) as here:
-        until(lambda: reason in (here.health().ready() or ""), "the reason in the readiness check")
+        until(lambda: reason in (here.health().why_not_ready() or ""), "the reason in the readiness check")
         until(lambda: reason in error_of_a_write(), "the reason in the error")
         dns.hosts = ["127.0.0.1"]
         here.config.put("k", "v", timeout=MAX_WAIT)
@@ -259,7 +259,7 @@ def test_a_restricted_client_follows_members_that_share_a_key(dns: NameServer, t
         client.config.put("app/k", "v", timeout=MAX_WAIT)
         dns.hosts = ["127.0.0.1", "127.0.0.2"]
         with start(tmp_path / "new", "127.0.0.2", port, keys=member_keys) as new:
-            until(lambda: not new.health().ready(), "the new member")
+            until(lambda: not new.health().why_not_ready(), "the new member")
             old.stop(MAX_WAIT)
             dns.hosts = ["127.0.0.2"]
             assert client.config.get("app/k", linearizable=True, timeout=MAX_WAIT) == "v"

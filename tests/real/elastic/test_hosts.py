@@ -59,7 +59,7 @@ class Hosts:
 
     def ready(self, *names: str, **more: Any) -> list[coord.Client]:
         handles = [self.open(name, **more) for name in names]
-        until(lambda: not any(handle.health().ready() for handle in handles))
+        until(lambda: not any(handle.health().why_not_ready() for handle in handles))
         return handles
 
     def with_locks(self) -> coord.Client:
@@ -106,14 +106,14 @@ def test_open_returns_before_the_group_exists_and_reports_why(hosts: Hosts) -> N
     events: list[str] = []
     second.config.watch(callback=lambda event: events.append(event.key))
     for worker in (first, second):
-        until(lambda worker=worker: "b.sock" in worker.health().ready())
-        assert worker.health().alive() == ""
+        until(lambda worker=worker: "b.sock" in worker.health().why_not_ready())
+        assert worker.health().why_not_alive() == ""
     with pytest.raises(coord.Unavailable, match=r"b\.sock"):
         second.config.get("key", timeout=0.1)
     with pytest.raises(coord.Unavailable, match="has no data yet"):
         until(lambda: first._backend._host.member.coordinator.config.get("key", timeout=1.5))  # as a command does
     hosts.open("b", "ab").config["key"] = 1
-    until(lambda: events == ["key"] and not first.health().ready() and not second.health().ready())
+    until(lambda: events == ["key"] and not first.health().why_not_ready() and not second.health().why_not_ready())
 
 
 def test_a_directory_that_has_left_its_group_waits_for_it_after_a_restart(hosts: Hosts) -> None:
@@ -123,9 +123,9 @@ def test_a_directory_that_has_left_its_group_waits_for_it_after_a_restart(hosts:
     a.stop(60)
     b.stop(60)
     a = hosts.open("a")
-    until(lambda: "has seen the group before" in a.health().ready())
+    until(lambda: "has seen the group before" in a.health().why_not_ready())
     b.start(60)
-    until(lambda: not a.health().ready())
+    until(lambda: not a.health().why_not_ready())
     assert a.config["key"] == 1
 
 
@@ -181,7 +181,7 @@ def test_a_spare_works_as_a_client_and_joins_when_there_is_room(hosts: Hosts) ->
     runner.stop()
     assert has_seen_group(OsFiles(), str(hosts.directory / "s"))
     last.stop()
-    until(lambda: spare.home == "s" and not spare.health().ready())
+    until(lambda: spare.home == "s" and not spare.health().why_not_ready())
     assert members(a).keys() == set("abcdefs")
     assert hold.held()
 
@@ -198,7 +198,7 @@ def test_a_removed_member_joins_again_and_its_workers_keep_their_locks(hosts: Ho
     a.cluster.remove("c")
     until(lambda: hosts.incarnation("c") != before)
     wait_voters(a, "abc")
-    until(lambda: all(worker.home == "c" and not worker.health().ready() for worker in workers))
+    until(lambda: all(worker.home == "c" and not worker.health().why_not_ready() for worker in workers))
     assert all(hold.held() for hold in holds)
     assert [len(a.lock(f"l{number}").describe().holders) for number in range(2)] == [1, 1]
     assert list((hosts.directory / "c").glob(f"{PREVIOUS}{before:016x}-wal-*"))
@@ -255,7 +255,7 @@ class TestLeaving:
         wait_voters(a, "abc")
         before = hosts.incarnation("c")
         runner.stop()
-        until(lambda: other.home == "c" and not other.health().ready())
+        until(lambda: other.home == "c" and not other.health().why_not_ready())
         assert (hosts.incarnation("c"), members(other)["c"]) == (before, True)
         other.stop(60)
         wait_voters(a, "ab")

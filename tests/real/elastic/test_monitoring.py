@@ -50,7 +50,7 @@ def short_ttl() -> Iterator[SimpleNamespace]:
 def test_a_worker_is_ready_and_reports_why_its_lock_waits(waiting, caplog):
     worker = waiting.worker
     worker.config["key"] = 1
-    until(lambda: not worker.health().ready(), "the worker is ready")
+    until(lambda: not worker.health().why_not_ready(), "the worker is ready")
     assert worker.lock("billing").acquire(blocking=False) is None
     assert "is not granting locks yet" in worker.lock("billing").describe().why
     with pytest.raises(coord.LockTimeout, match=NOTICE), worker.lock("billing", timeout=0.1):
@@ -99,6 +99,6 @@ def test_a_longer_session_is_refused_and_commands_adopt_the_limit(short_ttl):
     with coord.connect(short_ttl.address, options=coord.Options(default_timeout=60.0)) as client:
         with pytest.raises(coord.QuotaExceeded, match="Use session_ttl=8 or less"):
             client.config["key"] = 1
-        assert "session_ttl=8" in client.health().ready()
+        assert "session_ttl=8" in client.health().why_not_ready()
     assert main(["put", "key", "2", "--endpoints", short_ttl.address]) == 0
     assert short_ttl.worker.config.get("key", linearizable=True) is not None

@@ -211,13 +211,13 @@ def test_no_client_starts_during_a_move(etcd):
 def test_probes_and_threads(etcd):
     client = etcd.connect(name="probed")
     client.config.watch(callback=repr)
-    until(lambda: not client.health().ready() and not client.health().alive())
+    until(lambda: not client.health().why_not_ready() and not client.health().why_not_alive())
     assert client.wait_ready() and client.status().quorum_ok
     assert client.config.get("k", min_revision=client.config.put("k", 1)) == 1
     with pytest.raises(coord.Unavailable):
         client.config.get("k", min_revision=1000, timeout=0.1)
     etcd.servers[0].kill()
-    until(lambda: "is not responding" in client.health().ready())
+    until(lambda: "is not responding" in client.health().why_not_ready())
     client.stop()
     until(lambda: not [thread for thread in threading.enumerate() if "probed" in thread.name])
 

@@ -54,9 +54,9 @@ CALLS = [
     Call("Coordinator.wait", lambda s, **t: s.here.wait(t.get("timeout", 0.01))),
     Call("Coordinator.wait_ready", lambda s, **t: s.here.wait_ready(**t), is_true=True),
     Call("Coordinator.status", lambda s: s.here.status()),
-    Call("Health.alive", lambda s: s.here.health().alive()),
-    Call("Health.ready", lambda s: s.here.health().ready()),
-    Call("Health.leads", lambda s: s.here.health().leads()),
+    Call("Health.why_not_alive", lambda s: s.here.health().why_not_alive()),
+    Call("Health.why_not_ready", lambda s: s.here.health().why_not_ready()),
+    Call("Health.why_not_raft_leader", lambda s: s.here.health().why_not_raft_leader()),
     Call("Health.report", lambda s: s.here.health().report()),
     Call("Health.problems", lambda s: s.here.health().problems()),
 

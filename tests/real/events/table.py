@@ -28,7 +28,13 @@ class Exempt:
 
 
 _PROBE = "A health check reports an outage within a second, and raises no error."
-_PROBES = ["Health.alive", "Health.ready", "Health.leads", "Health.report", "Health.problems"]
+_PROBES = [
+    "Health.why_not_alive",
+    "Health.why_not_ready",
+    "Health.why_not_raft_leader",
+    "Health.report",
+    "Health.problems",
+]
 _WATCHES = ["ConfigMap.watch Watch.__enter__ Watch.__await__", "ConfigMap.watch (with a callback)", "Party.watch"]
 _PLAIN_READS = [
     *(f"ConfigMap.{name}" for name in ("snapshot", "revision", "__getitem__", "__contains__", "__iter__", "__len__")),

@@ -68,6 +68,20 @@ def test_a_django_template_reads_the_attributes_of_a_handle():
     assert subprocess.check_output([sys.executable, "-c", textwrap.dedent(code)], text=True, timeout=MAX_WAIT) == "x\n"
 
 
+@pytest.mark.parametrize(
+    ("guess", "name"), [("alive", "why_not_alive"), ("ready", "why_not_ready"), ("leads", "why_not_raft_leader")]
+)
+def test_a_health_check_that_sounds_like_a_condition_names_the_real_one(here, guess, name):
+    health = here.health()
+    with pytest.raises(
+        AttributeError, match=rf"no method {guess}\(\)\. Call {name}\(\), which returns an empty string"
+    ):
+        getattr(health, guess)
+    assert callable(getattr(health, name))
+    with pytest.raises(AttributeError, match="object has no attribute 'unknown'"):
+        _ = health.unknown
+
+
 def test_hints_make_nothing_callable(here):
     handles = here, here.lock("x"), here.election("x"), here.shards("x", count=1)
     assert not any(map(callable, handles))

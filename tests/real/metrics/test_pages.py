@@ -112,7 +112,7 @@ def test_an_internal_error_shows_only_its_type(single_node: coord.Node) -> None:
 
     loop = caller_of(single_node).running_loop()
     loop.post(lambda: loop.background(fail))
-    until(lambda: "never shown" in single_node.health().alive(), "the background thread stops")
+    until(lambda: "never shown" in single_node.health().why_not_alive(), "the background thread stops")
     for path in ("/livez", "/readyz", "/leader", "/elected/boss", "/report.json", "/jobs.json"):
         text = probe(single_node, path)[1]
         assert "Please report this bug: KeyError" in text and "never shown" not in text, path

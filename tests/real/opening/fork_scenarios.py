@@ -208,7 +208,7 @@ def a_candidate_leads_in_a_child_that_never_calls_the_handle() -> None:
 @scenario
 def a_readiness_probe_attaches_the_child() -> None:
     health = open_here().health()
-    in_child(lambda: until(lambda: not health.ready(), "the child is ready"))
+    in_child(lambda: until(lambda: not health.why_not_ready(), "the child is ready"))
 
 
 @scenario

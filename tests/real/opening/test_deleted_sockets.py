@@ -80,10 +80,10 @@ def test_health_is_not_ready_while_a_socket_cannot_be_created_again(
 ) -> None:
     path = directory / "data" / "attach.sock" if entry_point == "open" else directory / "a.sock"
     with opened() if entry_point == "open" else coord.Node("a", bind=f"ipc://{path}", registry=None) as here:
-        until(lambda: not here.health().ready(), "ready")
+        until(lambda: not here.health().why_not_ready(), "ready")
         (directory / "obstacle").touch()
         (directory / "obstacle").replace(path)
-        until(lambda: "cannot accept connections" in here.health().ready(), "not ready")
-        assert here.health().alive() == ""
+        until(lambda: "cannot accept connections" in here.health().why_not_ready(), "not ready")
+        assert here.health().why_not_alive() == ""
         path.unlink()
-        until(lambda: not here.health().ready(), "ready again")
+        until(lambda: not here.health().why_not_ready(), "ready again")

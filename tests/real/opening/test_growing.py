@@ -101,7 +101,7 @@ def test_the_documented_procedure_keeps_the_data_and_the_tokens_under_load(direc
         old.process.communicate(timeout=60)
         first, second = deploy("node", 1), deploy("node", 1)
         assert second.evaluate('here.config.get("kept", linearizable=True, timeout=60)') == "yes"
-        assert b.evaluate("here.health().ready()")
+        assert b.evaluate("here.health().why_not_ready()")
 
         run_shell(local(add).replace("/var/lib/orders", "shared"), directory / "node")
         until(lambda: b.evaluate("sum(member.voter for member in here.cluster.members())") == "3", "three voters")
@@ -161,7 +161,10 @@ def test_a_running_member_stops_when_it_meets_the_other_group(directory: Path) -
 
         others = [machines.open(name) for name in "bc"]
         for worker in workers:
-            until(lambda worker=worker: "coord member add" in worker.health().ready(), "the worker names the remedy")
+            until(
+                lambda worker=worker: "coord member add" in worker.health().why_not_ready(),
+                "the worker names the remedy",
+            )
         assert not is_ready(port)
         with pytest.raises(coord.CoordError):
             workers[1].config.put("lost", True, timeout=0.2)

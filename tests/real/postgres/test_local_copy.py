@@ -36,7 +36,7 @@ def through(proxy):
 def disconnect(proxy, client):
     proxy.target = None
     proxy.reset()
-    until(lambda: client.health().ready(), "the disconnection")
+    until(lambda: client.health().why_not_ready(), "the disconnection")
 
 
 def test_a_process_reports_the_work_of_the_others(connect):

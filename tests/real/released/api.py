@@ -40,7 +40,11 @@ from support.waiting import LONG_WAIT, MAX_WAIT
 
 RECORD = Path(__file__).resolve().parent / "stored/api.json"
 #: The recorded names that have been removed since. Each needs an upgrade step in the changelog.
-REMOVED = []
+REMOVED = [
+    f"{module}.Health.{name}"
+    for module in ("coord", "coord.aio", "coord.metrics.http")
+    for name in ("alive", "ready", "leads")
+]
 #: The reference shows each public name of these packages with its package.
 PACKAGES = ["coord", "coord.aio", "coord.testing"]
 MODULES = [

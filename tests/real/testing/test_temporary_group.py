@@ -109,7 +109,7 @@ class Test(unittest.TestCase):
 def test_a_store_is_replaced_too_and_that_is_logged_once(run, store):
     if store.startswith("postgresql"):
         pytest.importorskip("psycopg")
-    test = UNITTEST.format("with here.lock('a'): assert here.config['imported'] and not here.health().alive()")
+    test = UNITTEST.format("with here.lock('a'): assert here.config['imported'] and not here.health().why_not_alive()")
     with socket.create_server(("127.0.0.1", 0)) as server:
         printed = run("-m", "unittest", test=test, COORD_ENDPOINTS=store.format(server.getsockname()[1]))
         assert printed.count(LOGGED) == 1 and not select.select([server], [], [], 0)[0]

@@ -98,7 +98,7 @@ def use_registers_and_transactions(here):
 
 def use_pages(here):
     here.status()
-    here.health().ready()
+    here.health().why_not_ready()
     for page in "metrics", "readyz", "", "report.json", "jobs.json", "job.json?name=schedule", "missing":
         assert fetch(page).startswith(b"HTTP/")
 

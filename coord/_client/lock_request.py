@@ -37,7 +37,7 @@ TRANSITIONS: dict[State, set[State]] = {
     OVER: set(),
 }
 
-#: The result that the caller gets, or "" until then. DENIED: the lock is taken. REFUSED: see `LockRequest.error`.
+#: The result that the caller gets, or "" until then. DENIED: the lock is not free. REFUSED: see `LockRequest.error`.
 type Outcome = Literal["", "granted", "denied", "refused"]
 GRANTED: Final = "granted"
 DENIED: Final = "denied"
@@ -88,6 +88,7 @@ class LockRequest:
         "token",
         "value",
         "wait",
+        "was_busy",
     )
 
     def __init__(
@@ -144,6 +145,8 @@ class LockRequest:
         self.id = 0
         self.outcome: Outcome = ""
         self.error: CoordError | None = None
+        #: The group has replied that the lock is taken. This stays set if the request is resubmitted.
+        self.was_busy = False
         self.token = 0
         self.slot = 0
         self.lease: Lease | None = None

@@ -41,6 +41,7 @@ from coord._features.elections.transfers.responder import CANNOT_CAMPAIGN, IS_ST
 from coord._features.locks.hold import Hold, release_to
 from coord._features.locks.hold_state import request_of, state_of
 from coord._features.locks.lock import Acquisition, Lock
+from coord._features.locks.skipping import SkippingAcquisition
 from coord._features.locks.timeouts import gate_notice
 from coord._features.usage.arguments import check_name
 from coord._member.lease_file import LeaseFile
@@ -178,10 +179,15 @@ class _CommandLock(Lock):
         request = request_of(hold := super()._new_hold(loop, notify, wait))
         request.value, request.is_delegated = self._published, True
         if not self.name.startswith(ELECTION):
-            # `coord lock run` may take a job's lock too, to keep the job from running. A job's own run never waits.
-            is_job = not wait and parse_lock(self.name).kind is NameKind.JOB
-            request.value = command_value(ONCE_RUN if is_job else LOCK_RUN, self._command_pid)
+            request.value = command_value(ONCE_RUN if self.is_for_job(wait) else LOCK_RUN, self._command_pid)
         return hold
+
+    def is_for_job(self, wait: bool) -> bool:
+        """Return whether a request comes from `coord once run`, which never waits.
+
+        `coord lock run` may take a job's lock too, to keep the job from running.
+        """
+        return not wait and parse_lock(self.name).kind is NameKind.JOB
 
 
 class _Withdrawn(Exception):
@@ -255,7 +261,12 @@ class _CommandHold:
 
     def _acquire(self, wait: bool, timeout: float | None) -> Hold:
         """Run the library's steps for acquiring a lock, while also listening to the command."""
-        acquisition = Acquisition(self._lock, wait, -1, None)
+        lock = self._lock
+        skips = lock.is_for_job(wait)
+        if skips:
+            acquisition: Acquisition = SkippingAcquisition(f"{lock.label} was not granted", lock, wait, -1, None)
+        else:
+            acquisition = Acquisition(lock, wait, -1, None)
         acquisition.seconds, acquisition.fails_fast = float("inf") if timeout is None else timeout, False
         steps, result = acquisition.steps(lambda loop: self), None
         try:
@@ -267,8 +278,10 @@ class _CommandHold:
             acquisition.cancel()
             if type(error) is not Unavailable:
                 raise
+            # `coord once run` takes the code TIMEOUT to mean that another worker is running the job.
+            raise self._not_granted(error if skips else None) from None
         if acquisition.hold is None:
-            raise self._not_granted()
+            raise self._not_granted(None)
         return acquisition.hold
 
     def _wait_for_outcome(self, acquisition: Acquisition, seconds: float) -> bool:
@@ -298,13 +311,18 @@ class _CommandHold:
         own = any((holder.session, holder.request) == (request.session, request.id) for holder in holders)
         return repr(shown(holders[0].owner)) if holders and not own else ""
 
-    def _not_granted(self) -> CommandError:
-        """Return an error that explains why the lock was not granted in time."""
+    def _not_granted(self, no_answer: BaseException | None) -> CommandError:
+        """Return an error that explains why the lock was not granted in time.
+
+        no_answer: the error of a request that must not be reported as busy, because the group has not answered it.
+        """
         what, name = self._lock.label, self._lock.name
         if not has_quorum(self._caller):
             return CommandError(f"{what} was not granted in time: the group has no quorum", NO_QUORUM)
         if notice := gate_notice(self._caller):
             return CommandError(f"{what} was not granted in time. {notice}", NO_QUORUM)
+        if no_answer is not None:
+            return CommandError(f"{what} was not granted in time: {no_answer}", NO_QUORUM)
         facts = self._caller.view.lock(name, _EXPLAIN_SECONDS)
         # The withdrawal of this request may still be in flight.
         others = [one for one in facts.queue if (one.session, one.request) != self._queued]

@@ -21,6 +21,7 @@ from coord._features.calls.caller import Caller
 from coord._features.locks.hold import Hold
 from coord._features.locks.hold_state import state_of
 from coord._features.locks.lock import Lock, abandon
+from coord._features.locks.skipping import skipping
 from coord._features.locks.timeouts import gate_notice
 from coord._features.running.enclosing import is_inside_work
 from coord._features.usage.arguments import FOREVER, timeout_seconds
@@ -94,7 +95,8 @@ class Admission:
         """Yield the actions to perform, and receive their results. Call `abandon` after an exception.
 
         `waits` is whether the call waits for another worker's run. `timeout` limits all waits. Raises Unavailable if
-        the group grants no locks, because "busy" would hide that no other worker is running the job either.
+        the group does not respond or grants no locks, because "busy" would hide that no other worker is running the
+        job either.
         """
         if self._left_after_start is not None:
             timeout = self._left_after_start
@@ -130,16 +132,18 @@ class Admission:
             hold = yield from (self._queue(lock) if waits else self._try(lock))
             if hold is None:
                 if notice := gate_notice(self._caller):
-                    raise Unavailable(f"Job {shown_job(self._period.name)} was not started. {notice}")
+                    raise Unavailable(f"{self._failure}. {notice}")
                 return []
             holds.append(hold)
         return holds
 
     def _queue(self, lock: Lock) -> Generator[Step, Any, Any]:
         """Wait for `lock` and return the hold, or None after the timeout or if the call `gives_up`."""
-        if self.gives_up is not None and ((hold := (yield Acquire(lock, 0))) is not None or (yield self.gives_up)):
+        if self.gives_up is None:
+            return (yield self._wait_for(skipping(lock, self._failure)))
+        if (hold := (yield Acquire(lock, 0))) is not None or (yield self.gives_up):
             return hold
-        return (yield self._wait_for(lock))
+        return (yield self._wait_for(lock))  # the group has already refused the lock
 
     def _try(self, lock: Lock) -> Generator[Step, Any, Any]:
         """Acquire `lock` and return the hold, unless that means waiting for a run that the call should skip."""
@@ -152,11 +156,16 @@ class Admission:
                 continue
             info = yield lock.describe
             if not (info.holders or info.waiting or info.delay):
-                return (yield Acquire(lock, _READY_SECONDS))  # a new group briefly refuses even free locks
+                # A new group briefly refuses even free locks.
+                return (yield Acquire(skipping(lock, self._failure), _READY_SECONDS))
             if lock.shared and not (yield self._is_key_handled):
                 return (yield self._wait_for(lock))  # a worker without `lock_per_key` is running another key
             return None
         return hold
+
+    @property
+    def _failure(self) -> str:
+        return f"Job {shown_job(self._period.name)} was not started"
 
     def _wait_for(self, lock: Lock) -> Acquire:
         return Acquire(lock, -1 if self._deadline == FOREVER else self._seconds_left())

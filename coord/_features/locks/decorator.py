@@ -7,6 +7,7 @@ from typing import Any
 from coord._features.callables import Decorated, Name
 from coord._features.calls.caller import Caller
 from coord._features.locks.lock import Lock, abandon, check_not_nested, for_application, timed_out
+from coord._features.locks.skipping import skipping
 from coord._features.running.recording import record_skip
 from coord._features.usage import guesses
 from coord._features.usage.arguments import timeout_seconds
@@ -32,7 +33,9 @@ def locked(
 
         def call(*arguments: Any, **keywords: Any) -> Any:
             lock = for_application(Lock(caller, decorated.prepare(arguments, keywords), **options))
-            if on_busy != "skip":
+            if on_busy == "skip":
+                skipping(lock, f"{decorated.label} was not called")
+            else:
                 check_not_nested(lock)
             try:
                 hold = lock.acquire(blocking=on_busy == "wait" or timeout != -1, timeout=timeout)

@@ -93,6 +93,8 @@ class Lock:
     _may_be_reserved = False
     _is_optional = False
     _reentrant = False
+    #: Replaces the class `Acquisition` in `acquire`. See `acquired_by`.
+    _new_acquisition: Callable[..., Acquisition] | None = None
     #: The latest use of a hold through this handle, if the uses are counted.
     _entry: reentry.Entry | None = None
     _value = b""
@@ -201,7 +203,7 @@ class Lock:
         exception.
         """
         timeout = misuse.check_acquire(self.name, self.timeout, blocking, timeout)
-        return self._acquire(Acquisition(self, blocking, in_seconds(timeout), ref(threading.current_thread())))
+        return self._acquire(new_acquisition(self, blocking, in_seconds(timeout), ref(threading.current_thread())))
 
     def _acquire(self, acquisition: Acquisition) -> Hold | None:
         if acquisition.waits_forever and blocks.in_tasks and acquisition.owned is None:
@@ -680,6 +682,17 @@ def publishing(lock: Lock, value: bytes) -> Lock:
     """Make the holds of `lock` carry an encoded value, as a leadership does, and return the lock."""
     lock._value = value
     return lock
+
+
+def acquired_by(lock: Lock, create: Callable[..., Acquisition]) -> Lock:
+    """Make `acquire` use a subclass of `Acquisition`, in threads and in tasks, and return the lock."""
+    lock._new_acquisition = create
+    return lock
+
+
+def new_acquisition(lock: Lock, blocking: bool, timeout: float | None, user: ref[Any] | None) -> Acquisition:
+    """Return the acquisition for a call of `acquire`."""
+    return (lock._new_acquisition or Acquisition)(lock, blocking, timeout, user)
 
 
 def hold_to_release(lock: Lock) -> Hold:

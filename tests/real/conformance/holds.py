@@ -2,8 +2,10 @@
 
 import threading
 from concurrent.futures import Future
+from contextlib import suppress
 
 from coord._features.calls.caller import caller_of
+from coord.errors import Unavailable
 from real.conformance.blocking import Blocking
 from support.waiting import MAX_WAIT, until
 
@@ -24,6 +26,16 @@ def idle(coordinator, name):
     info = coordinator.lock(name).describe()
     requests = caller_of(sync(coordinator)).running_loop().engine.requests
     return (info.permits, info.why, len(requests)) == (0, "", 0)
+
+
+def once_answered(call):
+    """Return the result of `call`, whose timeout is so short that the group may need several attempts to meet it."""
+
+    def attempt():
+        with suppress(Unavailable):
+            return [call()]
+
+    return until(attempt, "an answer in time")[0]
 
 
 def catch_up(coordinator):

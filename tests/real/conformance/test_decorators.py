@@ -10,7 +10,7 @@ import pytest
 
 import coord
 from coord._extensions.jobs.once import records
-from real.conformance.holds import election_lock, idle, in_thread, in_threads, sync, take
+from real.conformance.holds import election_lock, idle, in_thread, in_threads, once_answered, sync, take
 from support.waiting import MAX_WAIT, until
 
 
@@ -37,6 +37,17 @@ def test_a_locked_function_holds_the_lock_during_each_call(here, fork, name):
     assert idle(here, name)
 
 
+def test_a_call_without_an_answer_is_not_skipped(here, name, monkeypatch):
+    work = here.locked(name, on_busy="skip", timeout=0.01)(lambda: pytest.fail("the function ran"))
+    job = here.once(name, key="monday", on_busy="wait", timeout=0.01)(lambda: pytest.fail("the job ran"))
+    assert not here.lock(name).locked()  # starts a lazy coordinator
+    monkeypatch.setattr("coord._features.locks.lock.send_acquire", lambda *arguments: ())
+    for call in (work, job.run):
+        with pytest.raises(coord.Unavailable, match="no answer"):
+            call()
+    assert here.lock(name).acquire(timeout=0.01) is None
+
+
 def test_on_busy_skips_raises_or_waits(here, other, name):
     calls = []
 
@@ -46,7 +57,7 @@ def test_on_busy_skips_raises_or_waits(here, other, name):
 
     with other.lock(name):
         assert here.locked(name, on_busy="skip")(work)() is None
-        assert here.locked(name, on_busy="skip", timeout=0.01)(work)() is None
+        assert once_answered(here.locked(name, on_busy="skip", timeout=0.3)(work)) is None
         for options in ({"on_busy": "raise"}, {"timeout": 0.01}):
             with pytest.raises(coord.LockTimeout, match="work was not called"):
                 here.locked(name, **options)(work)()

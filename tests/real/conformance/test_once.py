@@ -9,7 +9,7 @@ import pytest
 import coord
 from coord._extensions.jobs.once import records
 from coord._extensions.jobs.records import record_path
-from real.conformance.holds import catch_up, idle, in_thread, in_threads, sync
+from real.conformance.holds import catch_up, idle, in_thread, in_threads, once_answered, sync
 from support.waiting import MAX_WAIT, until
 
 
@@ -71,7 +71,7 @@ def test_a_running_job_is_skipped_or_waited_for(here, other, name):
 
     waiter = in_thread(run, on_busy="wait")
     until(lambda: here.lock(f"once:{name}").describe().waiting, "the call to wait")
-    assert (run(), run(on_busy="wait", timeout=0.01)) == ("busy", "busy")
+    assert (run(), once_answered(lambda: run(on_busy="wait", timeout=0.1))) == ("busy", "busy")
     may_end.set()
     assert (running.result(MAX_WAIT), waiter.result(MAX_WAIT)) == (True, "done")
 

@@ -24,8 +24,6 @@ class Worker:
 
     def __init__(self, site):
         self.site = site
-        #: The application's own flag, which is set late in an outage.
-        self.has_waited = False
         self.here = here = site["b"]
         self.election = here.election("leader")
         self.election.on_elected(partial(self._watch, "term"))
@@ -75,9 +73,7 @@ class Worker:
 
     def outage(self, seconds):
         self.site.kill_member("a")
-        self.sleep(12)
-        self.has_waited = True
-        self.sleep(seconds - 12)
+        self.sleep(seconds)
         self.site.take_over("a")
         self.sleep(15)
 
@@ -130,7 +126,8 @@ DURING = {
     "is_leader": polled(lambda w: not w.election.is_leader),
     "a copied context": polled(lambda w: not copy_context().run(w.term.held)),
     "leader_only": polled(lambda w: not w.here.leader_only("leader", otherwise="skip")(lambda: True)()),
-    "locked": polled(lambda w: w.here.locked("other", on_busy="skip", timeout=1)(lambda: None)() or w.has_waited),
+    # The request is queued before the outage, and its timeout ends after the lease has run out.
+    "locked": lambda w: w.here.locked("other", on_busy="skip", timeout=23)(lambda: None)(),
     "jeopardy": polled(lambda w: w.here.session.state != "VALID"),
     "suspended": polled(lambda w: w.here.session.state == "SUSPENDED"),
     "session.remaining": polled(lambda w: not w.here.session.remaining()),

@@ -3,6 +3,7 @@
 from contextlib import suppress
 from types import FrameType, TracebackType
 
+from coord._concurrency.event_loops import TaskWaiter
 from coord._features.locks.hold import Hold
 from coord._features.locks.hold_state import state_of
 from coord._features.locks.left_calls import release_late
@@ -75,8 +76,12 @@ class _Block:
     async def enter(self) -> dict[str, Hold]:
         progress = self._progress
         try:
-            for lock, timeout in progress.acquisitions():
-                progress.record(lock, await acquire(self._bridge, lock, True, timeout))
+            for action in progress.actions(lambda loop: TaskWaiter()):
+                if isinstance(action, tuple):
+                    lock, timeout = action
+                    progress.record(lock, await acquire(self._bridge, lock, True, timeout))
+                else:
+                    await self._bridge.run(action, None)
         except CoordError:
             with suppress(CoordError):
                 await self._bridge.run(progress.rollback_steps(), ROLLBACK_SECONDS)

@@ -2,6 +2,7 @@
 
 Each lock is an ordinary lock with a block of its own, so stops, transactions and the checks for deadlocks treat it like
 any other. This module adds the order, the common timeout, and the release of a partial acquisition.
+`coord._features.locks.several_ttls` makes the TTLs start with the block.
 """
 
 import os
@@ -13,13 +14,16 @@ from types import FrameType, TracebackType
 from typing import Any
 
 from coord._client.lock_request import OVER
+from coord._client.loop import Loop
 from coord._features.calls.caller import Caller
-from coord._features.calls.steps import Steps, run
+from coord._features.calls.steps import ResponseWaiter, Steps, run
 from coord._features.locks import blocks
 from coord._features.locks.hold import Hold, check_granted, claim_entry, leave
 from coord._features.locks.hold_state import request_of, state_of
 from coord._features.locks.lock import Lock, abandon, check_not_nested, for_application, timed_out
+from coord._features.locks.lost_waits import guarded
 from coord._features.locks.names import lock_name
+from coord._features.locks.several_ttls import Ttls
 from coord._features.running import lost_terms
 from coord._features.usage.arguments import FOREVER, timeout_seconds
 from coord._platform.clock import clock
@@ -51,6 +55,7 @@ class Request:
         #: The distinct names of the locks, in the order of their acquisition.
         self.names = list(dict.fromkeys(self.given.values()))
         self.timeout = timeout
+        self.has_ttl = options.get("ttl") is not None
         self._options = options
         timeout_seconds(timeout, 0.0)
         for name in self.names or ["unnamed"]:
@@ -69,8 +74,12 @@ class Progress:
         #: The results of the acquisitions, by name.
         self.holds: dict[str, Hold] = {}
 
-    def acquisitions(self) -> Iterator[tuple[Lock, float]]:
-        """Yield each lock with its timeout. The caller must acquire it, and pass the result to `record`."""
+    def actions(self, new_waiter: Callable[[Loop], ResponseWaiter]) -> Iterator[tuple[Lock, float] | Steps]:
+        """Yield the actions that the caller must perform before its block starts.
+
+        An action is either steps to run, or a lock with its timeout. The caller must acquire that lock, and pass the
+        result to `record`.
+        """
         request = self._request
         for name in request.names:
             check_not_nested(request.new_lock(name))  # before the wait for any earlier lock
@@ -78,6 +87,7 @@ class Progress:
         deadline = now() + seconds
         is_first = True
         while True:
+            ttls = Ttls()
             for name in request.names:
                 lock = request.new_lock(name)
                 left = seconds if is_first else max(0.0, deadline - now())
@@ -85,8 +95,17 @@ class Progress:
                     raise timed_out(lock)  # a timeout of 0 would try once more, and wait for `default_timeout`
                 is_first = False
                 self._locks.append(lock)
-                yield lock, -1 if seconds == FOREVER else left
-            lost = [lock for lock in self._locks if not _can_start_block(self.holds[lock.name])]
+                yield ttls.renewed_by(lock) if request.has_ttl else lock, -1 if seconds == FOREVER else left
+                if request.has_ttl:
+                    ttls.add(self.holds[name])
+            if request.has_ttl:
+                limit = request.caller.default_timeout
+                yield ttls.restart_steps(new_waiter, min(limit, deadline - now()) if seconds else limit)
+            lost = [
+                lock
+                for lock in self._locks
+                if lock.name in ttls.unconfirmed or not _can_start_block(self.holds[lock.name])
+            ]
             if not lost:
                 return
             if now() >= deadline:
@@ -225,8 +244,12 @@ class _Block:
     def enter(self, scope: Scope) -> dict[str, Hold]:
         progress = self._progress
         try:
-            for lock, timeout in progress.acquisitions():
-                progress.record(lock, lock.acquire(timeout=timeout))
+            for action in progress.actions(lambda loop: loop.waiter()):
+                if isinstance(action, tuple):
+                    lock, timeout = action
+                    progress.record(lock, lock.acquire(timeout=timeout))
+                else:
+                    run(guarded(self._caller, action))
         except CoordError:
             with suppress(CoordError):
                 run(progress.rollback_steps())

@@ -5,8 +5,10 @@ from contextlib import ExitStack
 import pytest
 
 import coord
-from real.conformance.holds import take
-from support.waiting import MAX_WAIT
+from coord._features.calls.caller import caller_of
+from coord._features.locks import several_ttls
+from real.conformance.holds import in_thread, once_answered, sync, take
+from support.waiting import MAX_WAIT, until
 
 
 @pytest.fixture
@@ -67,6 +69,29 @@ def test_the_options_apply_to_every_lock(here, other, names):
             here.locks(**bad)
 
 
+def test_the_ttls_are_renewed_during_the_wait_and_start_with_the_block(here, other, names, monkeypatch):
+    a, b = names
+    ttl, busy = 600, take(other, b)
+    assert not here.lock(a).locked()  # starts a lazy coordinator
+    loop = caller_of(sync(here)).running_loop()
+    monkeypatch.setattr(several_ttls, "_INTERVAL", 0.1 / ttl)
+
+    def expiries():
+        return {request.name: request.until for request in loop.local.requests.in_use() if request.name in names}
+
+    def release_after_a_renewal():
+        try:
+            first = until(lambda: expiries().get(a), "the first lock")
+            until(lambda: expiries()[a] > first and other.lock(b).describe().waiting, "a renewal")
+            return expiries()[a]
+        finally:
+            busy.release()
+
+    releasing = in_thread(release_after_a_renewal)
+    with here.locks(a, b, ttl=ttl, timeout=MAX_WAIT):
+        assert min(expiries().values()) > releasing.result(MAX_WAIT)
+
+
 @pytest.mark.parametrize("timeout", [0, MAX_WAIT])
 def test_a_nested_block_raises_whatever_its_timeout(here, other, names, timeout):
     a, b = names
@@ -78,7 +103,7 @@ def test_a_nested_block_raises_whatever_its_timeout(here, other, names, timeout)
             with pytest.raises(coord.AlreadyHeld, match="would wait for itself"):
                 here.locked(b, **options)(lambda: 1)()
         assert here.locked(b, on_busy="skip")(lambda: 1)() is None
-        assert here.locked(b, on_busy="skip", timeout=0.01)(lambda: 1)() is None
+        assert once_answered(here.locked(b, on_busy="skip", timeout=0.1)(lambda: 1)) is None
         assert here.lock(b).acquire(timeout=0.01) is None
         assert hold.held()
 

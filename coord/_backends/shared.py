@@ -71,7 +71,7 @@ class SharedBackend(ClientBackend):
         *,
         mode: Literal["auto", "thread", "process"],
         healthcheck: Callable[[], object] | None,
-        cache: Sequence[str],
+        cache: Sequence[str] = (),
         process: str | None = None,
     ) -> None:
         """Create the backend. See `coord.open` for the arguments."""

@@ -163,7 +163,7 @@ class TemporaryGroup(GroupChoice):
         config = MemberConfig(
             group=caller.group, options=caller.options, data_dir=data_dir, registry=self._registry, logs_work=False
         )
-        backend = SharedBackend(self._here, config, mode="thread", healthcheck=None, cache=(), process=caller.name)
+        backend = SharedBackend(self._here, config, mode="thread", healthcheck=None, process=caller.name)
         backend.needs_metrics = False
         set_backend(self._here, backend)
         self._replaced, self._temporary = real, backend

@@ -64,10 +64,10 @@ class Client(Coordinator):
     has caught up, which takes one or two round trips. Reading an uncached key can thus slow down the cached ones, so
     include all keys that you read often. A cache that has caught up keeps serving reads while no member is reachable.
 
-    A `coord.Node` on a thread reads its own copy of the state instead, and a `Node` with `mode="process"` is a client
-    that caches the whole map. When a write returns on a `Node` on a thread, that node's watches have already received
-    the event. On a client the event arrives shortly afterwards, so a conflating watch may report more intermediate
-    values.
+    A `coord.Node` with `voters`, with `mode="process"`, or with a `data_dir` under gevent is a client of its own
+    member, and has no `cache`. Any other `Node` uses its member directly, and is called a `Node` on a thread here. When
+    a write returns on a `Node` on a thread, that node's watches have already received the event. On a client the event
+    arrives shortly afterwards, so a conflating watch may report more intermediate values.
 
     A `Node` on a thread and an etcd client report the events of one revision in the transaction's order, and other
     clients in key order. In `Compacted.revision`, such a `Node` reports the newest revision that it has discarded, and

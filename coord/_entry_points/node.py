@@ -37,6 +37,9 @@ class Node(Coordinator):
     The constructor does not start the member. Call `start`, or use a `with` statement. `coord.Node()` without arguments
     is a single-member, in-memory group that loses its data when it stops.
 
+    Reads are current in every mode, so they need a quorum. Pass `max_age` to read the member's own copy instead, even
+    in an outage. With `voters`, a spare has no copy, and reads that of another member. See `ConfigMap.get`.
+
     The start of a single member with a `data_dir` raises ConfigurationError if it could form a second group by
     accident: on a platform that scales containers, unless COORD_SINGLE_MACHINE=1 is set, or if a relative `data_dir`
     is new, but has data beside or above the calling module. A service also does not create a group in a container
@@ -118,8 +121,7 @@ class Node(Coordinator):
             self._backend = MemberBackend(self, config, healthcheck)
             guard_start(self, config)
         else:
-            # The cache of the whole map keeps plain reads local, as they are on a member.
-            self._backend = shared = SharedBackend(self, config, mode=mode, healthcheck=healthcheck, cache=[""])
+            self._backend = shared = SharedBackend(self, config, mode=mode, healthcheck=healthcheck)
             shared.take_name_of_member()
             guard_start(self, config, str(shared.config.data_dir))
         if isinstance(data_dir, Omitted) and (peers or seeds):

@@ -13,12 +13,14 @@ import coord
 import coord.aio
 from coord._consensus.machine import commands
 from coord._process import frameworks
+from real.contrib.green_libraries import available
 from support.node_group import STEADY
 from support.ports import free_port
 from support.slow import slow
 from support.waiting import LONG_WAIT, MAX_WAIT, until
 
 PROGRAM = Path(__file__).with_name("outage_program.py")
+NODE_PROGRAM = Path(__file__).with_name("node_reads_program.py")
 #: No session expires, and a read that waits for its whole timeout makes the test fail.
 PATIENT = f"session_ttl=120,default_timeout={2 * LONG_WAIT}"
 
@@ -53,6 +55,24 @@ for line in sys.stdin:
     except coord.Unavailable as error:
         print("known outage" if "group is unavailable" in str(error) else "timed out", flush=True)
 """
+
+
+@pytest.mark.posix
+@pytest.mark.parametrize("kind", ["process", *slow("voters", "gevent")])
+def test_a_node_that_is_a_client_of_its_member_needs_a_quorum_unless_it_passes_max_age(harness, kind):
+    if kind == "gevent":
+        available("gevent")
+    host, *others = harness.deploy("elastic" if kind == "voters" else "three_hosts", COORD_OPTIONS=PATIENT)
+    members = [other.start(PROGRAM) for other in others]
+    patching = ["-m", "gevent.monkey"] if kind == "gevent" else []
+    node = host.start(*patching, NODE_PROGRAM, "process" if kind == "process" else "thread")
+    assert node.ask("read") == "[]"
+    for member in members:
+        member.pause()
+    # The second round follows reads that a worker may remember, and reads that have made the outage known.
+    for _ in range(2):
+        assert node.ask("accept_old") == "[]"
+        assert node.ask("fail_to_read") == "[]"
 
 
 def test_reads_stop_waiting_while_the_member_is_paused(harness):

@@ -571,6 +571,16 @@ def test_reads_include_the_writes_of_others_on_request(cfg, other, key):
         assert cfg.revision >= revision
 
 
+@pytest.mark.smoke
+@pytest.mark.not_on("cache")
+def test_a_plain_read_sees_what_another_coordinator_has_just_written(cfg, other):
+    for number in range(10):
+        other.config["k"] = number
+        assert cfg["k"] == cfg["k"] == number  # a worker may remember a repeated read
+        other.config[f"p/{number}"] = number
+        assert len(cfg.keys("p/")) == number + 1
+
+
 def test_pop_sees_what_another_coordinator_has_just_written(cfg, other):
     for number in range(10):
         other.config["k"] = number

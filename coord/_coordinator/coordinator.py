@@ -452,8 +452,12 @@ class Coordinator:
         timeout: how many seconds the statement waits for all locks together before it raises LockTimeout. -1 waits
             forever, 0 tries each lock once, and None uses `default_timeout`.
 
-        The other arguments are the same as for `lock`, and apply to every lock. Each `ttl` starts when its own lock is
-        granted. Outside a `with` statement, as in an `ExitStack`, one result serves only one holder at a time.
+        The other arguments are the same as for `lock`, and apply to every lock. Outside a `with` statement, as in an
+        `ExitStack`, one result serves only one holder at a time.
+
+        A `ttl` starts when the block starts, with the same margins as for `lock`. While the calling thread or task
+        waits for one lock, it renews each earlier lock three times per `ttl`, so a caller that hangs still loses them.
+        The `ttl` of a re-entrant lock that an outer block holds is not renewed.
 
         Each lock behaves as in a `with` block of `lock`, including in a Django transaction. If any hold is lost, the
         statement releases the others at the end of the block, and raises LockLost. If a hold is lost before the block
@@ -509,6 +513,10 @@ class Coordinator:
             raises LockTimeout. "skip" returns None without calling the function. "raise" raises LockTimeout. "skip"
             and "raise" wait only if `timeout` is set. If the caller's own block holds the lock, "wait" and "raise"
             raise AlreadyHeld.
+
+        A call is skipped only if the group has answered that the lock is taken, which includes a lock-delay. With
+        "skip", a call raises Unavailable if the group grants no locks yet, or does not answer within `timeout`. Without
+        a timeout, that limit is `default_timeout`.
 
         The `hold` parameter can be in any position, and callers do not pass it. It is hidden from the signature that
         Celery, APScheduler and `inspect` see. You can decorate methods, class methods, static methods, partials and
@@ -579,16 +587,19 @@ class Coordinator:
             its key is not done.
         timeout: the longest wait for the lock, in seconds; -1 waits forever. Even with "skip", a call waits for the
             delay after a reboot or a restart of PostgreSQL, and a call with `lock_per_key` waits for a worker that is
-            running another key without that option.
+            running another key without that option. If the group does not answer, the call raises Unavailable.
         attempts: the maximum number of starts per period, including those of workers that died. None means no limit.
         retry: seconds to wait after a failed run before the job may start again. The caller gets the exception. A wrong
             clock cannot extend this delay, and clock skew does not shorten it. While the group is down, the delay
             continues only for the machine that recorded the failure.
         keep: seconds for which the records of explicit keys and of the last 1,000 periods are kept. The current
             period's record does not expire. If `retry` is longer, records are kept for `retry` seconds instead.
-            If you omit `keep`, a call that finds its explicit key done renews the record, at most every 12 hours. The
-            key then never runs again while it is called at least every 36 hours. A failed renewal does not fail the
-            call. If you pass `keep`, calls do not renew such a record, so the key runs again after that time.
+            If you omit `keep`, an explicit key that is done, or has used up `attempts=1`, is remembered for 40 days.
+            A job with hundreds of new keys a day forgets sooner, and a full quota deletes old keys, but never within
+            two days. Other records, and all records of a job whose name is a function, are kept for two days.
+            A call that finds its explicit key done renews the record, at most every 12 hours. A failed renewal does
+            not fail the call. If you pass `keep`, calls do not renew such a record, so the key runs again after that
+            time. A key that you reuse on purpose, as every week, therefore needs `keep`.
         time_limit: seconds after which a run loses the job's lock and is recorded as failed. The function is not
             interrupted, so a later run may overlap it. The call raises LockLost when the function returns.
         lock_delay: seconds that the job's lock stays unavailable after its worker is lost. See `lock`.

@@ -74,8 +74,8 @@ class Client(Coordinator):
     a client may report a later revision. On PostgreSQL, every process has a copy of the state, so its reads and watches
     behave like those of a `Node` on a thread.
 
-    `health().leads()` refers to the coordinator's own member, or to the member that the workers share. It never passes
-    on a client that connects to endpoints.
+    `health().why_not_raft_leader()` refers to the coordinator's own member, or to the member that the workers share. It
+    never passes on a client that connects to endpoints.
     """
 
     def __init__(

@@ -4,13 +4,13 @@ import asyncio
 from typing import Any
 
 
-def waiters_of(future: asyncio.Future[Any]) -> dict[object, list[asyncio.Future[Any]]]:
+def waiters_of(future: asyncio.Future[Any]) -> dict[Any, list[asyncio.Future[Any]]]:
     """Return the tasks that await `future`, each with the futures on the way that it awaits directly."""
     try:
         graph = asyncio.capture_call_graph(future, limit=0)
     except RecursionError:  # asyncio does not detect tasks that await each other
         return {}
-    waiters: dict[object, list[asyncio.Future[Any]]] = {}
+    waiters: dict[Any, list[asyncio.Future[Any]]] = {}
     graphs = [] if graph is None else [graph]
     for graph in graphs:
         graphs += graph.awaited_by

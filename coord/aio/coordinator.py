@@ -399,7 +399,9 @@ class Coordinator:
     ) -> AsyncDecorator[None]:
         """Decorate a coroutine function so that each call holds the lock. The function runs in the caller's task.
 
-        When `hold.stopping` is set, the function is cancelled and the call raises LockLost.
+        When `hold.stopping` is set, the function is cancelled and the call raises LockLost. In both cases, the lock is kept
+        for the tasks that the function has created and was awaiting. coord cancels them once if they still run 5 s
+        after the function has ended.
         """
         return locks.locked(self._bridge, name, on_busy=on_busy, **options_in(LockOptions, locals()))
 

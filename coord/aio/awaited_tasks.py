@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from enum import Enum, auto
-from functools import partial
+from functools import cache, partial
 from threading import Event
 from typing import Any
 from weakref import WeakKeyDictionary, ref
@@ -101,16 +101,21 @@ class AwaitedTasks:
         if self._left.hold.stopping.peek() or self._left.hold.lost.peek():
             self._on_stop()
         elif self._trigger is Trigger.ANY_CANCELLATION:
-            self._at_cancellation |= self._awaited_by(self._task())
+            self._at_cancellation |= self._awaited_by({self._task()})
 
     def _on_stop(self) -> None:
         if self._unsubscribes:
-            self._at_stop |= self._awaited_by(self._task())
+            self._at_stop |= self._awaited_by({self._task()})
 
-    def _awaited_by(self, task: _Task | None) -> _Waits:
-        """Return the work's tasks that `task` awaits, directly or through other tasks."""
-        waits = {each: path for each in tasks_under(self._left, self._loop) if (path := waiters_of(each).get(task))}
-        return {each: [] for each in waits} if waits and is_in_as_completed(task) else waits
+    def _awaited_by(self, waiters: set[_Task | None]) -> _Waits:
+        """Return the work's tasks that one of `waiters` awaits, directly or through other tasks."""
+        waits: _Waits = {}
+        is_certain = cache(is_in_as_completed)
+        for task in tasks_under(self._left, self._loop):
+            for waiter, path in waiters_of(task).items():
+                if waiter in waiters:
+                    waits[task] = [] if is_certain(waiter) else path
+        return waits
 
     # -- after the work has ended
 
@@ -131,19 +136,24 @@ class AwaitedTasks:
 
     def _cancel_outermost(self) -> None:
         """Cancel the overdue tasks that no other one awaits. The rest may get their cancellation from those."""
-        for task, cancellations in list(self._overdue.items()):
-            if task.cancelling() == cancellations and self._overdue.keys().isdisjoint(waiters_of(task)):
-                self._overdue[task] = -1
-                self._adopt(self._awaited_by(task))  # its own shielded step gets the same time
-                _log.warning(
-                    "The task %r is still running %g s after the work under %s has ended, so it is cancelled. That "
-                    "work had created the task, and was awaiting it. Cancel the task in a `finally` clause to end it "
-                    "sooner.",
-                    getattr(task.get_coro(), "__qualname__", task.get_name()),
-                    FINISH_SECONDS,
-                    self._left.hold.subject,
-                )
-                cancel_task(task)
+        outermost = [
+            task
+            for task, cancellations in self._overdue.items()
+            if task.cancelling() == cancellations and self._overdue.keys().isdisjoint(waiters_of(task))
+        ]
+        if outermost:
+            # Their own shielded steps get the same time. A collection for each task would block the event loop.
+            self._adopt(self._awaited_by(set(outermost)))
+        for task in outermost:
+            self._overdue[task] = -1
+            _log.warning(
+                "The task %r is still running %g s after the work under %s has ended, so it is cancelled. That work "
+                "had created the task, and was awaiting it. Cancel the task in a `finally` clause to end it sooner.",
+                getattr(task.get_coro(), "__qualname__", task.get_name()),
+                FINISH_SECONDS,
+                self._left.hold.subject,
+            )
+            cancel_task(task)
 
     def _on_done(self, task: _Task) -> None:
         self._overdue.pop(task, None)

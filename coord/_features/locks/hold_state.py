@@ -95,8 +95,8 @@ class HoldState:
     _was_asked_to_stop = False
     #: Only `release_after_calls` or `lapse` may release the lock.
     _is_left_to_calls = False
-    #: The executor calls that a cancellation has left running under this hold. Some may have ended since.
-    left_calls: tuple[Future[Any], ...] = ()
+    #: The executor calls that a cancellation has left running under this hold. Each is removed when it ends.
+    left_calls: set[Future[Any]] | None = None
 
     def __init__(
         self,
@@ -368,7 +368,7 @@ class HoldState:
         loop, request = self.loop, self.request
         since = loop.clock() if since is None else since
         is_delayed = loop.clock() < since + request.delay / NANOSECONDS
-        if is_delayed and request.state == HELD and (other_calls or not all(call.done() for call in self.left_calls)):
+        if is_delayed and request.state == HELD and (other_calls or self.left_calls):
             loop.later(CALLS_SECONDS, partial(self.lapse, other_calls, since))
         else:
             loop.local.requests.lapse(request)

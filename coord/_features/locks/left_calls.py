@@ -73,7 +73,9 @@ class LeftCalls:
     def add(self, call: ExecutorCall) -> None:
         if not self._is_closed:
             self.calls[call] = None
-            self.hold.left_calls = (*(each for each in self.hold.left_calls if not each.done()), call.future)
+            self.hold.left_calls = running = self.hold.left_calls or set()
+            running.add(call.future)
+            call.future.add_done_callback(running.discard)
             call.future.add_done_callback(partial(self.discard, call))
             if self not in call.owners:  # `exempt_this_thread` has just run
                 self.discard(call)
@@ -128,7 +130,7 @@ class LeftCalls:
             if hold.loop.stop_state.phase is not StopPhase.RUNNING and hold.request.state != HELD:
                 break  # the lock is gone and no term follows, so the wait would protect nothing
             futures.wait([call.future for call in self.calls.copy()], CALLS_SECONDS)
-        hold.left_calls = ()  # or `HoldState.lapse` would wait for another lock-delay
+        hold.left_calls = None  # or `HoldState.lapse` would wait for another lock-delay
 
     @contextmanager
     def awaited(self) -> Iterator[None]:

@@ -182,6 +182,27 @@ def test_the_tasks_of_as_completed_are_cancelled():
     run(main())
 
 
+def test_many_tasks_do_not_take_a_quadratic_number_of_steps(monkeypatch):
+    count, visits, waiters_of = 100, [], awaited_tasks.waiters_of
+    monkeypatch.setattr(awaited_tasks, "waiters_of", lambda task: visits.append(task) or waiters_of(task))
+
+    async def main():
+        async def lead(leadership):
+            tasks.extend(asyncio.create_task(asyncio.Event().wait()) for _ in range(count))
+            started.set()
+            await asyncio.wait(tasks)
+
+        started, tasks = asyncio.Event(), []
+        async with one() as here:
+            election = start(here, "on_elected", lead)
+            await started.wait()
+            assert await election.resign()
+            assert all(task.cancelled() for task in tasks)
+
+    run(main())
+    assert len(visits) < 10 * count
+
+
 def test_nested_tasks_get_one_cancellation_each():
     async def main():
         async def library(leadership):

@@ -134,6 +134,27 @@ def test_the_code_after_a_task_group_around_the_yield_runs(node, kind):
     assert steps == ["start", 0]
 
 
+def test_every_cancellation_is_withdrawn_before_the_cleanup(node):
+    steps = []
+
+    async def function(leadership):
+        task = asyncio.current_task()
+        steps.append("start")
+        with suppress(asyncio.CancelledError):
+            await asyncio.Future()
+        task.cancel()  # as a library does that passes on a cancellation which it has caught
+        yield
+        steps.append(task.cancelling())
+
+    async def main(here):
+        handle = declare(here, "election", function)
+        await asyncio.to_thread(until, lambda: steps)
+        assert await handle.close()
+
+    run(node, main)
+    assert steps == ["start", 0]
+
+
 def test_the_wrappers_surround_an_async_generator_in_its_task(node):
     tasks = []
 

@@ -100,6 +100,8 @@ class RunRecord:
     explicit: _Key[bool | None] = _Key(_optional_flag)
     #: The TTL that the record gets once its period is not the current one. Older releases do not store it.
     keep: _Key[float | None] = _Key(number_in)
+    #: If `keep` was omitted: the days for which a finished explicit key is remembered. Only `keep` is guaranteed.
+    days: _Key[int] = _Key(_count)
     #: The retry delay that applies if the attempt fails or is cancelled. See `delay_or`.
     delay: _Key[float | None] = _Key(number_in)
     #: Whether `attempts` allows no further attempt. Only for display: a later deployment may allow more.

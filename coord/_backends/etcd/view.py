@@ -327,8 +327,12 @@ class EtcdReader:
             return kv.revision_of(self._view.probe(deadline))
 
     def __len__(self) -> int:
+        return self.count("")
+
+    def count(self, prefix: str) -> int:
+        """Return the number of keys that start with `prefix`."""
         with self._reading() as deadline:
-            request = {**kv.under(self._layout.config), "count_only": True}
+            request = {**kv.under(self._layout.key(prefix)), "count_only": True}
             return int(self._gateway.call("kv/range", request, deadline).get("count", 0))
 
     def count_except(self, prefix: str) -> int:

@@ -109,7 +109,7 @@ def _clean_up(caller: Caller, period: Period, *, full: bool, by_clock: bool = Tr
             _SWEPT.get(caller).discard(period.name)  # the next run takes another sample
     else:
         deleted |= listing.delays.keys() - {entry.key for entry in listing.records}
-    _delete(caller, doomed + [delay for path, delay in listing.delays.items() if path in deleted])
+    delete_entries(caller, doomed + [delay for path, delay in listing.delays.items() if path in deleted])
     return len(doomed)
 
 
@@ -156,12 +156,13 @@ def _list(caller: Caller, period: Period, *, whole: bool) -> _JobEntries:
     )
 
 
-def _delete(caller: Caller, entries: list[Entry]) -> None:
+def delete_entries(caller: Caller, entries: list[Entry], time_left: Callable[[], float | None] = lambda: None) -> None:
+    """Delete those of `entries` that have not changed. `time_left` returns the timeout of each request."""
     for some in batched(entries, DELETES_MAX):
         batch = {entry.key: entry.revision for entry in some}
         while batch:
             try:
-                with ConfigMap(caller).transaction() as transaction:
+                with ConfigMap(caller).transaction(timeout=time_left()) as transaction:
                     for key, revision in batch.items():
                         transaction.require_revision(key, revision)
                         transaction.delete(key)

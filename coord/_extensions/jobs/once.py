@@ -353,6 +353,8 @@ class JobSettings:
             has_own_lock=self._lock_per_key,
             renews=self._renews,
             renewal_wait=self._renewal_wait,
+            # Each name counts towards a quota while it has a record, and a function can return very many names.
+            remembers=self._renews and not self._is_scheduled and not callable(self.name),
             is_resumable=not function.takes("hold"),
             grace_end=grace_end,
             next_start=next_start,

@@ -24,6 +24,9 @@ RAN, BUSY, RESTING, GIVEN_UP, NOT_NOW = "ran", "busy", "resting", "given_up", "n
 
 #: The defaults of `keep` and `retry`.
 KEEP_SECONDS, RETRY_SECONDS = 172_800.0, 60.0
+#: If `keep` is omitted, finished work is remembered for up to this many days. See `coord._extensions.jobs.retention`.
+REMEMBERED_DAYS = 40
+DAY_SECONDS = 86_400.0
 #: After an outage, the worker of an interrupted run has this many session TTLs to acquire the job's lock again. Its
 #: old session and the default lock-delay can use up two of them.
 SURVIVOR_TTLS = 3
@@ -35,7 +38,7 @@ class _Omitted(float):
     pass
 
 
-#: The default of `keep`. Unlike an explicit value, with which programs throttle, it lets calls renew a record.
+#: The default of `keep`. Unlike an explicit value, with which programs throttle, it lets a record last longer.
 DEFAULT_KEEP: float = _Omitted(KEEP_SECONDS)
 
 

@@ -15,12 +15,14 @@ from coord._consensus.names import shown_job
 from coord._extensions.jobs import successes
 from coord._extensions.jobs.key_history import KeyUse
 from coord._extensions.jobs.records import (
+    DAY_SECONDS,
     DONE,
     FAILED,
     GIVEN_UP,
     KEEP_SECONDS,
     NEWEST,
     PAUSED,
+    REMEMBERED_DAYS,
     RESTING,
     RETRY_SECONDS,
     RUNNING,
@@ -45,7 +47,7 @@ type Read = Callable[[str, bool], tuple[Any, int]]
 _TTL_MIN = 0.001
 #: A key counts as still in use if it is called again within this fraction of `keep` after it was superseded.
 _ABSENCE = 0.25
-#: The record of an explicit key is renewed once this fraction of its TTL has passed.
+#: The record of an explicit key is renewed once this fraction of its `keep` has passed.
 _RENEWAL = 0.25
 #: A growing retry delay stops at this many seconds.
 _BACKOFF_SECONDS_MAX = 3600.0
@@ -94,6 +96,8 @@ class Period(NamedTuple):
     renews: bool = False
     #: The seconds for which a call waits for that renewal.
     renewal_wait: float = 0.0
+    #: Whether the record of an explicit key outlasts `keep` once the key is done, or has used up `attempts=1`.
+    remembers: bool = False
 
     def delay(self, tries: int) -> float:
         """Return the retry delay in seconds if attempt number `tries` fails."""
@@ -192,9 +196,9 @@ def key_renewal(period: Period, read: Read, now: float) -> Update | None:
     newest, newest_revision = read(NEWEST + period.name, False)
     if newest == period.key:
         return None  # the current period's record has no TTL
-    renewed = _touched(record, revision, now).updated(changed=now, keep=ttl)
+    renewed = _remembered(period, _touched(record, revision, now).updated(changed=now, keep=ttl))
     revisions = {period.path: revision, NEWEST + period.name: newest_revision}
-    return Update(revisions, [Put(period.path, renewed.stored, ttl)])
+    return Update(revisions, [Put(period.path, renewed.stored, _ttl_of(renewed, ttl))])
 
 
 def key_reused_warning(period: Period) -> str:
@@ -253,7 +257,7 @@ def begin(period: Period, read: Read, by: str, now: float, host: str | None = No
         record = record.updated(last_due=successes.latest_in((before[:2] for before in (own, current) if before), now))
     if previous.stored:
         record = record.updated(crashes=crashes, earlier=previous.history_after(position_of(previous, revision)))
-    ttl = period.ttl if period.explicit and newest != period.key else None
+    ttl = _ttl_of(record, period.ttl) if period.explicit and newest != period.key else None
     if period.trigger is None:
         update = Update({path: read(path, False)[1] for path in map(pause_path, pause_scopes(period.name))}, [])
     else:
@@ -278,6 +282,8 @@ def _new_attempt(
     record = record.updated(explicit=period.explicit, keep=period.ttl, host=host, delay=period.delay(tries))
     if period.attempts is not None and tries >= period.attempts:
         record = record.updated(is_last=True)
+    if period.attempts == 1:
+        record = _remembered(period, record)  # from the start, because the worker may die
     if period.has_own_lock:
         record = record.updated(own_lock=True)
     if period.grace_end < math.inf:
@@ -287,6 +293,18 @@ def _new_attempt(
     return record
 
 
+def _remembered(period: Period, record: RunRecord) -> RunRecord:
+    """Mark a record that keeps its key from running again, if the job remembers such keys."""
+    if not (period.explicit and period.remembers):
+        return record
+    # Only a running attempt needs `delay`. Without it, the mark does not make the record count more towards the quota.
+    return (record if record.state == RUNNING else record.without("delay")).updated(days=REMEMBERED_DAYS)
+
+
+def _ttl_of(record: RunRecord, keep: float) -> float:
+    return max(keep, record.days * DAY_SECONDS)
+
+
 def end(period: Period, read: Read, record: RunRecord, failure: Failure | None, now: float) -> Update:
     """Return the update that records the end of a run. `record` comes from `begin`, and `failure` is None on success.
 
@@ -294,16 +312,18 @@ def end(period: Period, read: Read, record: RunRecord, failure: Failure | None, 
     """
     puts = []
     if failure is None:
-        ended = record.updated(state=DONE, error="", ended=now, last_success=now, failures=0)
+        ended = _remembered(period, record.updated(state=DONE, error="", ended=now, last_success=now, failures=0))
         if period.is_scheduled and period.explicit:
             path = backfill_path(period.name)
             puts.append(Put(path, successes.latest([read(path, False)[0], successes.due_of(period.key)], now)))
     else:
         if failure.is_skip and period.trigger is None:  # the requester of a trigger waits for this attempt's number
-            record = record.updated(tries=record.tries - 1).without("is_last")
+            record = record.updated(tries=record.tries - 1).without("is_last", "days")
         delay = 0.0 if failure.is_skip else period.delay(record.tries)
         ended = record.updated(state=FAILED, ended=now, failures=(record.failures or 0) + 1, retry=delay)
         ended = ended.updated(error=stored_error(failure.error), traceback=stored_traceback(failure.traceback))
+        if ended.days:
+            ended = _remembered(period, ended)
         if delay:
             puts.append(Put(retry_path(period.name, period.key), record.tries, delay))
     update = _rewrite(period, read, ended.without("resumable").stored)
@@ -319,7 +339,7 @@ def resume(period: Period, read: Read, record: dict[str, Any], revision: int) ->
 
 def _rewrite(period: Period, read: Read, record: dict[str, Any]) -> Update:
     newest, revision = read(NEWEST + period.name, False)
-    put = Put(period.path, record, None if newest == period.key else period.ttl)
+    put = Put(period.path, record, None if newest == period.key else _ttl_of(RunRecord(record), period.ttl))
     return Update(_newest_condition(period, revision), [put])
 
 
@@ -381,7 +401,7 @@ def has_expired(period: Period, entry: Entry, host: str, now: float) -> bool:
         return False
     # Older releases did not store `keep`, and theirs may have been longer than the caller's.
     keep = record.keep or max(period.ttl, entry.expires)
-    return now - record.last_change >= keep
+    return now - record.last_change >= _ttl_of(record, keep)
 
 
 def _has_lapsed(period: Period, record: RunRecord, now: float) -> bool:
@@ -466,5 +486,5 @@ def _replace_newest(period: Period, current: _StoredRecord | None, update: Updat
         update.revisions[current.path] = current.revision
         value = current.value
         if (record := RunRecord(value)).is_dict:
-            value = _touched(record, current.revision, now).updated(keep=period.ttl).stored
+            value = _touched(record, current.revision, now).updated(keep=period.ttl).without("days").stored
         update.puts.append(Put(current.path, value, period.ttl))

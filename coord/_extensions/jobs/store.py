@@ -12,9 +12,11 @@ from typing import Any, Protocol
 from coord._client.loop import Loop
 from coord._consensus.machine import commands
 from coord._consensus.machine.job_selection import RECENT
+from coord._consensus.machine.job_usage import JOB_KEYS
 from coord._consensus.names import job_lock, job_of_lock
 from coord._durations import time_left
 from coord._extensions.jobs.cleanup import commit_start, only_host
+from coord._extensions.jobs.retention import Retention
 from coord._extensions.jobs.rules import Period
 from coord._extensions.jobs.selection import select_records
 from coord._features.calls.caller import Caller
@@ -24,9 +26,10 @@ from coord._features.config.config_map import ConfigMap, Transaction, changes_of
 from coord._features.locks.hold import Hold
 from coord._logs.logs import Log
 from coord._records.job_state import JobHolder, holders_by_job
+from coord._records.job_summary import RECORDS
 from coord._records.update import Update
 from coord._reporting.job_index import job_holder
-from coord.errors import CoordError, Moved, QuotaExceeded
+from coord.errors import CoordError, ErrorKind, Moved, QuotaExceeded, kind_of
 
 _log = Log("coord.jobs")
 
@@ -138,6 +141,10 @@ class CoordinatorStore:
     def only_host(self) -> str | None:
         return only_host(self._caller)
 
+    @property
+    def retention(self) -> Retention:
+        return Retention(self._caller, self.loop, self._time_left)
+
     def now(self) -> float:
         return self.loop.wall_clock()
 
@@ -196,16 +203,29 @@ class CoordinatorStore:
             transaction.require(hold)
         for path, revision in update.revisions.items():
             transaction.require_revision(path, revision)
-        for put in update.puts:
+        for put in map(self.retention.limited, update.puts):
             transaction.put(put.key, put.value, ttl=put.ttl)
         for path in update.deletes:
             transaction.delete(path)
         return transaction
 
     def _commit(self, update: Update, fenced: bool) -> None:
-        revision = (self._send or Transaction.commit)(self._transaction_of(update, fenced))
+        while True:
+            try:
+                revision = (self._send or Transaction.commit)(self._transaction_of(update, fenced))
+                break
+            except QuotaExceeded as error:
+                if kind_of(error) != ErrorKind.STATE_FULL or not self._make_room(update):
+                    raise
         for put in update.puts:
             self._report(put.key, put.value, revision)
+
+    def _make_room(self, update: Update) -> bool:
+        paths = [put.key for put in update.puts]
+        # Any other key may have exceeded the application's quota, for which deleting job records does not help.
+        if not all(path.startswith(JOB_KEYS) for path in paths):
+            return False
+        return self.retention.make_room(next((path for path in paths if path.startswith(RECORDS)), paths[0]))
 
     def commit_start(self, period: Period, update: Update) -> None:
         commit_start(self._caller, period, partial(self.commit, update, fenced=True), in_batch=self.is_batched)

@@ -98,6 +98,13 @@ def entry_of(key: str, record: KeyRecord, now: int = 0) -> Entry:
     return Entry(key, decode_value(value), revision, created, version, session, expires)
 
 
+_QUOTA_KINDS = {
+    "value_bytes": ErrorKind.VALUE_TOO_LARGE,
+    "keys": ErrorKind.STATE_FULL,
+    "state_bytes": ErrorKind.STATE_FULL,
+}
+
+
 def _comparison_failed(key: str, state: str, entry: Entry | None) -> CoordError:
     message = f"comparison failed: {key!r} is {state}; nothing was changed"
     return with_kind(ErrorKind.COMPARISON_FAILED, Conflict(message, entry=entry, key=key))
@@ -139,7 +146,7 @@ def outcome(reply: Any, config: ConfigReader) -> tuple[int, int, int]:
     if status == replies.QUOTA:
         quota = reply[fields.QUOTA_NAME]
         message = f"the write would exceed the limit max_{quota}={reply[fields.QUOTA_LIMIT]}; nothing was changed"
-        raise with_kind(ErrorKind.VALUE_TOO_LARGE if quota == "value_bytes" else None, QuotaExceeded(message))
+        raise with_kind(_QUOTA_KINDS.get(quota), QuotaExceeded(message))
     if status == replies.HOLD_GONE:
         record_loss()
         lost = LeadershipLost if reply[1].startswith(ELECTION) else LockLost

@@ -725,7 +725,11 @@ class RemoteReader:
         return revision
 
     def __len__(self) -> int:
-        count = int(self._query("count", "").value)
+        return self.count("")
+
+    def count(self, prefix: str) -> int:
+        """Return the number of keys that start with `prefix`."""
+        count = int(self._query("count", prefix).value)
         self._view.caches.doubt()
         return count
 

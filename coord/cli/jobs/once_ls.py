@@ -22,7 +22,17 @@ lazy from coord.cli.connection.job_store import ControlStore
 lazy from coord.cli.connection.selection import selected
 
 #: Record fields that only `coord job` reports.
-_OMITTED = "crashes", "delay", "earlier", "resumable", "revision", "success_revision", "traceback", "triggered_by"
+_OMITTED = (
+    "crashes",
+    "days",
+    "delay",
+    "earlier",
+    "resumable",
+    "revision",
+    "success_revision",
+    "traceback",
+    "triggered_by",
+)
 #: The record fields to show for a schedule that has no record. This state is never stored.
 _NO_RECORD = {
     "state": "scheduled",

@@ -1,4 +1,4 @@
-"""Async jobs and `coord once run --backfill` renew the record of an explicit key, as regular jobs do."""
+"""Async jobs and `coord once run --backfill` remember and renew an explicit key, as regular jobs do."""
 
 import asyncio
 from pathlib import Path
@@ -44,6 +44,25 @@ def test_an_async_job_renews_a_key_unless_it_has_keep(data_dir, options):
         job = coord.aio.Coordinator(here).once("invoice", lock_per_key=True, **options)(invoice)
         assert asyncio.run(job.run(key="acme")).outcome == "done"
         assert is_renewed(here.config) == (not options)
+        assert asyncio.run(job.run(key="new")).outcome == "ran"
+        entry = here.config.entry("coord/once/invoice/new", linearizable=True)
+        assert round(entry.expires / 86_400) == (2 if options else 40)
+
+
+def test_only_a_backfill_of_the_command_is_remembered_for_40_days(data_dir):
+    with coord.open(data_dir=data_dir, registry=None) as here:
+
+        def call(key, *arguments):
+            run("once", "run", "report", key, "-d", str(data_dir), *arguments)
+
+        call("done", "--backfill", "--", "true")
+        call("used-up", "--backfill", "--attempts", "1", "--", "false")
+        call("failed", "--backfill", "--", "false")
+        for period in ("monday", "tuesday"):
+            call(period, "--attempts", "1", "--", "true")
+        keys = "done", "used-up", "failed", "monday"
+        entries = [here.config.entry(f"coord/once/report/{key}", linearizable=True) for key in keys]
+        assert [round(entry.expires / 86_400) for entry in entries] == [40, 40, 2, 2]
 
 
 def test_the_command_renews_a_key_through_a_running_member(data_dir):

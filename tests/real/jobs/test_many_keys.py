@@ -28,7 +28,7 @@ def here(tmp_path):
 
 def fill(here, prefix, count, age=0):
     """Store copies of a real record, the last key first."""
-    here.once("model", lock_per_key=True)(lambda: None)(key="1")
+    here.once("model", lock_per_key=True, keep=2 * DAY)(lambda: None)(key="1")
     record = here.config["coord/once/model/1"] | dict.fromkeys(("began", "ended"), time.time() - age)
     for start in reversed(range(0, count, 100)):
         with here.config.transaction() as change:

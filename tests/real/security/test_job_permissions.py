@@ -22,6 +22,18 @@ def test_a_restricted_client_deletes_its_oldest_periods(restricted_client, monke
     assert [record.key for record in records(client.config, "report")] == [*"345"]
 
 
+def test_a_restricted_client_makes_room_among_its_own_keys(restricted_client):
+    prefixes = ("coord/once/charge/", "coord/once-newest/charge", "coord/once-rests/charge/")
+    client = restricted_client("jobs", "lock=once:charge", *(f"write={prefix}" for prefix in prefixes))
+    client.once("charge", lock_per_key=True)(lambda: None)(key="1")
+    path = prefixes[0] + "1"
+    record = client.config[path]
+    assert record["days"] == 40
+    client.config.put(path, record | {field: record[field] - 3 * 86_400 for field in ("began", "ended")}, ttl=86_400)
+    assert CoordinatorStore(caller_of(client)).retention.make_room(prefixes[0] + "2")
+    assert path not in client.config
+
+
 def test_operations_obey_permissions(restricted_client):
     worker, reader = restricted_client("jobs"), restricted_client("viewer", "read=")
     admin = restricted_client("oncall", "admin")

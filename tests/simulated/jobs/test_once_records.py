@@ -281,7 +281,7 @@ def test_records_expire_while_the_only_member_is_stopped(start, ahead):
     node.once("report", key="unused", keep=30 * DAY)(succeed)(key="kept longer")
     for day in range(8):
         assert outcome(node.once("report", key=f"day {day}")(fail)) == "failed"
-        node.once("orders", key="unused")(succeed)(key=f"order {day}")
+        node.once("orders", key="unused", keep=2 * DAY)(succeed)(key=f"order {day}")
         node = stop_for(group, ahead, DAY)
     assert keys(node) == ["day 5", "day 6", "day 7", "kept longer"]
     assert len(node.config.keys(RETRY_DELAYS)) == 3
@@ -346,7 +346,7 @@ def test_a_key_is_renewed_once_a_quarter_of_its_time_has_passed(start, ahead, ke
         ahead["a"] += 0.02 * keep
         assert invoice(node) == "done"
         after = record_of_invoice(node)
-        assert keep - 10 < after.expires <= keep and after.value["ended"] == before.value["ended"]
+        assert 40 * DAY - 10 < after.expires <= 40 * DAY and after.value["ended"] == before.value["ended"]
 
 
 def test_a_key_from_a_clock_that_was_ahead_is_renewed_once(start, ahead):

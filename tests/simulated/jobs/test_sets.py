@@ -113,7 +113,7 @@ def test_an_item_that_is_removed_during_its_run_leaves_nothing(single, ending):
         items.pause("a")
 
 
-def test_a_single_run_survives_downtime_and_a_kill_and_is_remembered_for_two_days(single):
+def test_a_single_run_survives_downtime_and_a_kill_and_is_remembered_for_40_days(single):
     declare(single).set("a", moment(NOON + 60))
     single.outage(NOON + 3 * DAY, members_stay=True)
     declare(single, lambda run: single.group.run(HOUR))
@@ -122,10 +122,10 @@ def test_a_single_run_survives_downtime_and_a_kill_and_is_remembered_for_two_day
     items = declare(single)
     single.group.run(25)
     assert dues(single) == [60, 60]
-    single.skip_to(NOON + 5 * DAY - HOUR)
+    single.skip_to(NOON + 43 * DAY - HOUR)
     items.set("a", moment(NOON + 60))
     assert not items.items()
-    single.skip_to(NOON + 5 * DAY + HOUR)
+    single.skip_to(NOON + 43 * DAY + HOUR)
     assert not item_keys(single)
 
 

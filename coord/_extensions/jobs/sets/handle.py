@@ -22,7 +22,7 @@ from coord._features.config.config_map import ConfigMap
 from coord._features.elections.redeclared import Declaration
 from coord._features.usage.arguments import check_name
 from coord._logs.logs import Log
-from coord._records.job_items import COMPLETED, job_at, timetable_path
+from coord._records.job_items import COMPLETED, COMPLETED_MAX, job_at, timetable_path
 from coord._records.timetable import SCHEDULES, SingleTime, Timetable, stored_timetable
 from coord._records.update import Put, Update
 from coord.errors import ConfigurationError, Conflict, QuotaExceeded
@@ -30,9 +30,8 @@ from coord.errors import ConfigurationError, Conflict, QuotaExceeded
 _log = Log("coord.jobs")
 
 _ITEM_BYTES_MAX = 128
-#: The limits of a group. With their records, the items use less than half of the default quota for jobs.
+#: The limit of a group. With their records, the items use less than half of the default quota for jobs.
 ITEMS_MAX = 10_000
-COMPLETED_MAX = 30_000
 #: Counting lists all keys, so a process adds this share of the remaining room, within this many seconds, per count.
 _SHARE = 1 / 32
 _RECOUNT_SECONDS = 10.0
@@ -76,9 +75,10 @@ class ScheduleSet:
         """Add `item`, or replace its schedule. Once this returns, no run of the old schedule starts.
 
         The schedule applies from now on, and the item keeps its history and its pause. An equal schedule changes
-        nothing. Nor does the time of a single run that the item has completed in the last two days. If the item
-        has another schedule by then, it keeps that schedule, and coord logs a warning. To run the item for that time
-        again, call `remove` first.
+        nothing. Nor does the time of one of the item's last 16 completed single runs. If the item has another schedule
+        by then, it keeps that schedule, and coord logs a warning. To run the item for that time again, call `remove`
+        first. These times are remembered for 40 days after the item's latest single run. A set that completes
+        thousands of items in that time forgets sooner, but never within two days.
 
         If a worker's clock was far ahead, the items that it ran or set do not run until that time, and the workers log
         a warning. Calling `set` again repairs such an item, even with an equal schedule.
@@ -190,6 +190,9 @@ class ScheduleSet:
             return
         items = sum(bool(job_at(path)) for path in store.keys(SCHEDULES))
         completed = len(store.keys(COMPLETED))
+        path = COMPLETED + self._job_of(item)
+        while items < ITEMS_MAX and completed >= COMPLETED_MAX and store.retention.make_room(path, (COMPLETED,)):
+            completed = len(store.keys(COMPLETED))
         room = min(ITEMS_MAX - items, COMPLETED_MAX - completed)
         if room <= 0:
             raise QuotaExceeded(

@@ -4,11 +4,11 @@ from typing import Any
 
 from coord._consensus.names import item_of, set_of
 from coord._extensions.jobs.plan import StoredTimetable, Superseded, parse
-from coord._extensions.jobs.records import KEEP_SECONDS, NEWEST, RECORDS, RETRY_DELAYS
+from coord._extensions.jobs.records import DAY_SECONDS, NEWEST, RECORDS, REMEMBERED_DAYS, RETRY_DELAYS
 from coord._extensions.jobs.rules import Period
 from coord._extensions.jobs.store import CoordinatorStore, JobStore
 from coord._features.config.config_map import Transaction
-from coord._records.job_items import COMPLETED, timetable_path
+from coord._records.job_items import COMPLETED, completed_value, read_completed, timetable_path
 from coord._records.job_keys import retry_path
 from coord._records.job_pause import expired_pause_path, pause_path
 from coord._records.job_summary import job_of
@@ -112,15 +112,16 @@ def _without_tracebacks(value: object) -> object:
 
 def completed_dues(store: JobStore, job: str) -> tuple[list[Any], int]:
     """Return the due times of the item's recently completed single runs, and the revision of their key."""
-    dues, revision = store.read(COMPLETED + job, False)
-    return dues if isinstance(dues, list) else [], revision
+    value, revision = store.read(COMPLETED + job, False)
+    return read_completed(value)[0], revision
 
 
 def completion(store: JobStore, job: str, due: float) -> Update:
     """Return the update that remembers a completed single run."""
     dues, revision = completed_dues(store, job)
     dues = [*(other for other in dues if other != due), due][-_COMPLETED_MAX:]
-    return Update({COMPLETED + job: revision}, [Put(COMPLETED + job, dues, KEEP_SECONDS)])
+    put = Put(COMPLETED + job, completed_value(dues, REMEMBERED_DAYS), REMEMBERED_DAYS * DAY_SECONDS)
+    return Update({COMPLETED + job: revision}, [put])
 
 
 def deletion(store: JobStore, job: str, revision: int) -> Update:

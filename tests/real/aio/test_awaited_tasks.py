@@ -8,6 +8,9 @@ import pytest
 
 import coord
 import coord.aio
+from coord._extensions.jobs import operations
+from coord._extensions.jobs.store import CoordinatorStore
+from coord._features.calls.caller import caller_of
 from coord._logs import logs
 from coord.aio import awaited_tasks
 from real.aio.support import lose_session, one, run, soon
@@ -106,6 +109,25 @@ def test_the_task_is_cancelled_after_a_loss(kind):
                 group.create_task(call())
             await poller.started.wait()
             await asyncio.to_thread(lose_session, here)
+            await asyncio.wait([poller.task])
+            assert poller.steps == ["ended"]
+
+    run(main())
+
+
+def test_the_task_of_a_run_that_an_operator_cancels_is_cancelled():
+    async def main():
+        async def work():
+            await poller.start_polling()
+
+        poller = Poller()
+        async with one() as here:
+            job = here.once("mail", key="k")(work)
+            call = asyncio.create_task(job())
+            await poller.started.wait()
+            await here.call(operations.cancel, CoordinatorStore(caller_of(here.sync)), "mail", "an operator")
+            with pytest.raises(coord.LockLost):
+                await call
             await asyncio.wait([poller.task])
             assert poller.steps == ["ended"]
 

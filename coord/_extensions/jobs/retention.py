@@ -30,7 +30,7 @@ from coord._features.calls.caller import Caller, CallerVar
 from coord._features.calls.config_writes import Entry, entry_of
 from coord._records.job_items import COMPLETED, COMPLETED_MAX, completed_value, read_completed
 from coord._records.job_record import RunRecord
-from coord._records.update import Put
+from coord._records.update import Put, Update
 from coord.errors import AuthenticationError
 
 #: The days for which work is remembered while its job or set uses at most this share of the room that is still free.
@@ -83,8 +83,11 @@ class Retention:
         self._loop = loop
         self._time_left = time_left
 
-    def limited(self, put: Put) -> Put:
-        """Return `put`, with a shorter TTL if it remembers the work of a busy job or set."""
+    def limited(self, update: Update) -> Update:
+        """Return `update`, with shorter TTLs where it remembers the work of a busy job or set."""
+        return update._replace(puts=[self._limited(put) for put in update.puts])
+
+    def _limited(self, put: Put) -> Put:
         if put.ttl is None:
             return put
         if put.key.startswith(COMPLETED):

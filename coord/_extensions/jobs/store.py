@@ -29,7 +29,7 @@ from coord._records.job_state import JobHolder, holders_by_job
 from coord._records.job_summary import RECORDS
 from coord._records.update import Update
 from coord._reporting.job_index import job_holder
-from coord.errors import CoordError, ErrorKind, Moved, QuotaExceeded, kind_of
+from coord.errors import CoordError, ErrorKind, Moved, QuotaExceeded, Unavailable, kind_of
 
 _log = Log("coord.jobs")
 
@@ -193,9 +193,16 @@ class CoordinatorStore:
         return self._config.transaction(timeout=self._time_left())
 
     def commit_unchecked(self, update: Update, seconds: float) -> None:
+        deadline = self.clock() + seconds
+
+        def left() -> float:
+            return max(0.0, deadline - self.clock())
+
+        with suppress(Unavailable):  # without a count the TTL stays long, and a full quota can still reclaim the room
+            update = Retention(self._caller, self.loop, left).limited(update)
         changes = changes_of(self._transaction_of(update, False))
         with suppress(TimeoutError):  # the write continues, so it also survives the election of a new leader
-            self._caller.propose_async(commands.transaction, changes, None, lambda reply: None).exception(seconds)
+            self._caller.propose_async(commands.transaction, changes, None, lambda reply: None).exception(left())
 
     def _transaction_of(self, update: Update, fenced: bool) -> Transaction:
         transaction = self._new_transaction()
@@ -203,7 +210,7 @@ class CoordinatorStore:
             transaction.require(hold)
         for path, revision in update.revisions.items():
             transaction.require_revision(path, revision)
-        for put in map(self.retention.limited, update.puts):
+        for put in update.puts:
             transaction.put(put.key, put.value, ttl=put.ttl)
         for path in update.deletes:
             transaction.delete(path)
@@ -211,8 +218,9 @@ class CoordinatorStore:
 
     def _commit(self, update: Update, fenced: bool) -> None:
         while True:
+            transaction = self._transaction_of(self.retention.limited(update), fenced)
             try:
-                revision = (self._send or Transaction.commit)(self._transaction_of(update, fenced))
+                revision = (self._send or Transaction.commit)(transaction)
                 break
             except QuotaExceeded as error:
                 if kind_of(error) != ErrorKind.STATE_FULL or not self._make_room(update):

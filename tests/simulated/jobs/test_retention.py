@@ -6,7 +6,7 @@ import pytest
 
 import coord
 from coord._consensus.machine.values import encode_value
-from coord._extensions.jobs import retention
+from coord._extensions.jobs import retention, rules
 from coord._extensions.jobs.records import record_path
 from coord._extensions.jobs.sets import handle
 from coord._records.job_items import COMPLETED
@@ -102,6 +102,13 @@ def test_a_backfill_of_a_schedule_or_an_item_keeps_its_retention(start):
     assert [days_left(site, path) for path in backfills] == [2, 2]
 
 
+def test_an_explicit_key_that_becomes_a_period_expires_like_one(start):
+    site = start()
+    site["a"].once("report", key="l")(lambda: None)(key="k")
+    assert [site["a"].once("report", key=key)(lambda: None).run().outcome for key in "kl"] == ["done", "ran"]
+    assert days_of(site, "report", "k") == [2]
+
+
 def test_a_remembered_record_is_not_larger(start):
     site = start()
     call(site, "a", "k", retry=0)
@@ -120,6 +127,43 @@ def test_only_the_busy_job_forgets_sooner(start):
     assert days == sorted(days, reverse=True) and set(days) == {40, 7, 2}
     call(site, "billing", "k")
     assert days_of(site, "billing", "k") == [40]
+
+
+def test_a_busy_job_shortens_the_retention_of_its_only_attempt_only_when_that_ends(start):
+    """An attempt cannot resume after an outage if its record differs from the one that it wrote."""
+    site, seen = start(max_keys=32), []
+    call(site, "charge", range(20))
+    call(site, "charge", "k", lambda: seen.extend(days_of(site, "charge", "k")), attempts=1)
+    assert seen + days_of(site, "charge", "k") == [40, 2]
+
+
+@pytest.mark.parametrize("timeout", [0, 30])
+def test_a_renewal_does_not_wait_for_a_member_that_stops_answering(start, monkeypatch, timeout):
+    monkeypatch.setattr(retention, "_RECOUNT_SECONDS", 0)  # the renewal must count the job's keys
+    site = start(ClientDeployment)
+    call(site, "invoice", "k")
+    wait(site, 3 * DAY)
+    key_renewal, cut_at = rules.key_renewal, []
+
+    def cut_off_after_reading(*arguments):
+        renewal = key_renewal(*arguments)
+        site.drop_frames("a")
+        cut_at.append(site.now)
+        return renewal
+
+    monkeypatch.setattr(rules, "key_renewal", cut_off_after_reading)
+    assert call(site, "invoice", "k", timeout=timeout) == {"done"}
+    assert site.now - cut_at[0] <= min(timeout, 1) + 0.1
+
+
+def test_a_client_that_does_not_wait_still_renews_its_key(start, monkeypatch):
+    monkeypatch.setattr(retention, "_RECOUNT_SECONDS", 0)  # the renewal must count the job's keys
+    site = start(ClientDeployment)
+    call(site, "invoice", "k")
+    wait(site, 3 * DAY)
+    assert call(site, "invoice", "k", timeout=0) == {"done"}
+    site.run_until(site.now + 1)
+    assert days_of(site, "invoice", "k") == [40]
 
 
 def test_the_size_of_the_records_also_makes_a_job_busy(start):

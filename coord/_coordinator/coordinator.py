@@ -512,7 +512,7 @@ class Coordinator:
         on_busy: what to do if the lock is taken. "wait" waits up to `timeout` seconds (-1 waits forever) and then
             raises LockTimeout. "skip" returns None without calling the function. "raise" raises LockTimeout. "skip"
             and "raise" wait only if `timeout` is set. If the caller's own block holds the lock, "wait" and "raise"
-            raise AlreadyHeld.
+            raise AlreadyHeld immediately. That error is also a LockTimeout, unless the call would wait forever.
 
         A call is skipped only if the group has answered that the lock is taken, which includes a lock-delay. With
         "skip", a call raises Unavailable if the group grants no locks yet, or does not answer within `timeout`. Without

@@ -25,6 +25,7 @@ def locked(
     # Checks the options now, and not at the first call.
     checked = Lock(caller, "unnamed" if callable(name) else name, **options)
     warn_if_reserved(caller, "lock", checked.name)
+    is_blocking = on_busy == "wait" or timeout != -1
 
     def decorate(*arguments: Any, **keywords: Any) -> Any:
         fn = guesses.decorated_function(name, arguments, keywords)
@@ -36,9 +37,9 @@ def locked(
             if on_busy == "skip":
                 skipping(lock, f"{decorated.label} was not called")
             else:
-                check_not_nested(lock)
+                check_not_nested(lock, timeout if is_blocking else 0)
             try:
-                hold = lock.acquire(blocking=on_busy == "wait" or timeout != -1, timeout=timeout)
+                hold = lock.acquire(blocking=is_blocking, timeout=timeout)
                 if skipper is not None:
                     skipper.record(has_passed=hold is not None)
                 if hold is None:

@@ -75,9 +75,10 @@ class Lock:
     the `with` statement raises LockLost.
 
     A `with` statement or a decorator that would wait for its own block raises AlreadyHeld immediately, whatever its
-    timeout. `acquire` with a timeout and `on_busy="skip"` treat that lock like any busy lock. A wait without a timeout
-    also raises AlreadyHeld for a block that the caller has left open in an `ExitStack` or a suspended generator. For a
-    synchronous call on an event loop, such a wait counts the blocks of other tasks on that loop too.
+    timeout. If that timeout is finite, the error is also a LockTimeout. `acquire` with a timeout and `on_busy="skip"`
+    treat that lock like any busy lock. A wait without a timeout also raises AlreadyHeld for a block that the caller has
+    left open in an `ExitStack` or a suspended generator. For a synchronous call on an event loop, such a wait counts
+    the blocks of other tasks on that loop too.
 
     A shared lock can be acquired again inside its own block through another handle. If that request has no timeout and
     is queued behind a writer, it raises AlreadyHeld, because the writer is waiting for the outer block.
@@ -404,9 +405,10 @@ class Lock:
         if not in_block or (before is not None and before() in (None, requester)):
             raise self._busy(busy)
 
-    def _busy(self, hold: Hold | None) -> AlreadyHeld:
+    def _busy(self, hold: Hold | None, *, has_timeout: bool = False) -> AlreadyHeld:
         what = "already holds the lock" if hold and request_of(hold).notified else "is being acquired by another thread"
-        return AlreadyHeld(f"This handle on lock {self.name!r} {what}. {NOT_REENTRANT}. Use one handle per holder.")
+        message = f"This handle on lock {self.name!r} {what}. {NOT_REENTRANT}. Use one handle per holder."
+        return nesting.already_held(message, has_timeout=has_timeout)
 
     def _keep(self, hold: Hold, user: ref[Any] | None) -> bool:
         """Store `hold` as this handle's latest `Hold` and return True, or return False if the handle is busy."""
@@ -427,7 +429,7 @@ class Lock:
         for block in active_blocks(self._key):
             scope = block.scope
             if block.handle is self and (scope.is_current() if exclusive or scope.is_wrapped else scope.is_on_stack()):
-                raise self._busy(block.hold)
+                raise self._busy(block.hold, has_timeout=is_finite(self.timeout))
 
     def _is_nested(self) -> bool:
         return nesting.is_nested(self._key)
@@ -479,7 +481,7 @@ class Acquisition:
             if blocks.may_have_any(lock._key):
                 nesting.check_not_inside(lock, lock._key)
         elif in_block:
-            check_not_nested(lock)
+            check_not_nested(lock, timeout)
 
     def reenter(self, owned: reentry.Retained) -> None:
         """Enter the caller's own hold again. Raises LockLost if it is not valid. Never blocks, and sends nothing."""
@@ -659,12 +661,16 @@ class Acquisition:
             self.hold = self.entry = None
 
 
-def check_not_nested(lock: Lock) -> None:
-    """Apply `nesting.check_enclosing`, unless the caller may enter the lock again."""
+def is_finite(timeout: float | timedelta | None) -> bool:
+    return timeout_seconds(in_seconds(timeout), 0.0) != FOREVER
+
+
+def check_not_nested(lock: Lock, timeout: float | timedelta | None) -> None:
+    """Apply `nesting.check_enclosing` to a block with `timeout`, unless the caller may enter the lock again."""
     if not ((blocks.in_tasks and blocks.in_tasks.get(lock._key)) or blocks.may_have_any(lock._key)):
         return
     if not lock._reentrant or reentry.of_owner(lock._caller, lock.name) is None:
-        nesting.check_enclosing(lock, lock._key)
+        nesting.check_enclosing(lock, lock._key, has_timeout=is_finite(timeout))
 
 
 # ---------------------------------------------------------------------------------------------------------------------

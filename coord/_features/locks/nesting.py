@@ -13,12 +13,21 @@ from coord._features.locks.handle import Handle
 from coord._features.locks.hold import Hold
 from coord._features.locks.hold_state import request_of, state_of
 from coord._platform.owners import is_on_event_loop
-from coord.errors import AlreadyHeld, Unavailable
+from coord.errors import AlreadyHeld, LockTimeout, Unavailable
 
 #: Explains why a caller cannot acquire a lock that it already holds.
 NOT_REENTRANT = "Locks are not re-entrant unless every use passes reentrant=True"
 
 type _Key = tuple[Caller, str]
+
+
+class _NestedTimeout(LockTimeout, AlreadyHeld):
+    """The end of a timed wait for the caller's own block, without the wait."""
+
+
+def already_held(message: str, *, has_timeout: bool) -> AlreadyHeld:
+    """Return the error of a nested block. With a timeout, its caller expects the error of a busy lock."""
+    return _NestedTimeout(message) if has_timeout else AlreadyHeld(message)
 
 
 def active_blocks(key: _Key) -> list[blocks.LockBlock]:
@@ -36,10 +45,12 @@ def check_not_inside(lock: Handle, key: _Key) -> None:
     holding = [block for block in active_blocks(key) if block.hold]
     rivals = [block for block in holding if not (lock.shared and _is_shared(block))]
     if lock.permits > 1:
-        check_enclosing(lock, key)
+        check_enclosing(lock, key, has_timeout=False)
         # A producer may take permits through separate handles, and pass them to threads that release them.
         rivals = [block for block in rivals if block.handle is lock]
     if rivals and sum(block.scope.needs_this_thread() for block in rivals) >= lock.permits:
+        if is_on_event_loop() and not any(block.scope.is_current() for block in rivals):
+            raise _blocks_event_loop(lock.name)
         raise waits_for_itself(lock.name)
 
 
@@ -54,13 +65,18 @@ def check_event_loop(lock: Handle, key: _Key) -> None:
     """Raise AlreadyHeld if waiting would deadlock, because tasks on this thread's event loop hold all permits."""
     holds = [hold for hold in blocks.held_on_this_event_loop(key) if not state_of(hold).has_ended]
     if sum(not (lock.shared and hold.shared) for hold in holds) >= lock.permits:
-        raise AlreadyHeld(
-            f"A task on this thread's event loop holds lock {lock.name!r}, and cannot release it while this call "
-            "blocks the loop. Use coord.aio, or make the call on another thread."
-        )
+        raise _blocks_event_loop(lock.name)
 
 
-def check_enclosing(lock: Handle, key: _Key) -> None:
+def _blocks_event_loop(name: str) -> AlreadyHeld:
+    return AlreadyHeld(
+        f"A task on this thread's event loop holds lock {name!r}, and cannot release it while this call blocks the "
+        "loop. In async code, use `async with here.lock(...)` on a coordinator from coord.aio, or make the call on "
+        "another thread."
+    )
+
+
+def check_enclosing(lock: Handle, key: _Key, *, has_timeout: bool) -> None:
     """Raise AlreadyHeld if a new block could start only after a block around the caller has ended.
 
     This check applies with a timeout too, so it counts only the blocks that certainly enclose the caller. An exit stack
@@ -71,13 +87,14 @@ def check_enclosing(lock: Handle, key: _Key) -> None:
     count = sum(not (lock.shared and block.hold.shared) for block in of_task)
     rivals = [block for block in active_blocks(key) if block.hold and not (lock.shared and _is_shared(block))]
     if count + len(rivals) >= lock.permits and count + sum(map(_encloses_caller, rivals)) >= lock.permits:
-        raise waits_for_itself(lock.name)
+        raise waits_for_itself(lock.name, has_timeout=has_timeout)
 
 
-def waits_for_itself(name: str) -> AlreadyHeld:
-    return AlreadyHeld(
+def waits_for_itself(name: str, *, has_timeout: bool = False) -> AlreadyHeld:
+    return already_held(
         f"The caller is inside a block that holds lock {name!r}, and would wait for itself. {NOT_REENTRANT}, and a "
-        "shared lock cannot be made exclusive. Leave the block first, or pass reentrant=True."
+        "shared lock cannot be made exclusive. Leave the block first, or pass reentrant=True.",
+        has_timeout=has_timeout,
     )
 
 

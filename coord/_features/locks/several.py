@@ -82,7 +82,7 @@ class Progress:
         """
         request = self._request
         for name in request.names:
-            check_not_nested(request.new_lock(name))  # before the wait for any earlier lock
+            check_not_nested(request.new_lock(name), request.timeout)  # before the wait for any earlier lock
         seconds, now = timeout_seconds(request.timeout, request.caller.default_timeout), _clock_of(request.caller)
         deadline = now() + seconds
         is_first = True

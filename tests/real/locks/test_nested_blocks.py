@@ -1,9 +1,11 @@
 """Which blocks enclose a caller, and who owns a re-entrant lock, among threads, tasks and ASGI requests."""
 
 import asyncio
+import pickle
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
 from contextvars import copy_context
+from datetime import timedelta
 
 import pytest
 
@@ -64,6 +66,71 @@ def test_sync_and_async_blocks_of_one_task_enclose_each_other(here):
             async with here.lock("a", timeout=MAX_WAIT):
                 pytest.fail("the block ran")
 
+    asyncio.run(main())
+
+
+def nested_error(here, form, is_async, **options):
+    """Return the error of a block inside a block of the same lock."""
+    coordinator = here if is_async else here.sync
+    outer = coordinator.lock("a", **options) if form == "same handle" else coordinator.lock("a")
+
+    def inner():
+        if form == "same handle":
+            return outer
+        return coordinator.locks("a", "b", **options) if form == "several" else coordinator.lock("a", **options)
+
+    async def in_task():
+        async with outer:
+            if form == "decorator":
+                await here.locked("a", **options)(in_task)()
+            async with inner():
+                pytest.fail("the block ran")
+
+    def on_thread():
+        with outer:
+            if form == "decorator":
+                here.sync.locked("a", **options)(on_thread)()
+            with inner():
+                pytest.fail("the block ran")
+
+    with pytest.raises(coord.AlreadyHeld) as raised:
+        asyncio.run(in_task()) if is_async else on_thread()
+    return raised.value
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("form", ["block", "same handle", "several", "decorator"])
+def test_only_a_nested_block_with_a_finite_timeout_raises_a_lock_timeout(here, form, is_async):
+    timed = [{"timeout": timeout} for timeout in (0, None, 3600, timedelta(hours=1))]
+    for options in timed + [{"on_busy": "raise"}] * (form == "decorator"):
+        error = pickle.loads(pickle.dumps(nested_error(here, form, is_async, **options)))
+        assert isinstance(error, coord.LockTimeout) and repr(error).startswith("AlreadyHeld("), options
+    assert not isinstance(nested_error(here, form, is_async), coord.RetryableError)
+
+
+@pytest.mark.parametrize("holder_is_async", [False, True])
+def test_a_blocking_call_beside_the_holding_task_is_advised_to_use_async_with(here, holder_is_async):
+    async def hold():
+        async with AsyncExitStack() as stack:
+            if holder_is_async:
+                await stack.enter_async_context(here.lock("a"))
+            else:
+                stack.enter_context(here.sync.lock("a"))
+                with pytest.raises(coord.AlreadyHeld, match="reentrant=True"), here.sync.lock("a"):
+                    pytest.fail("the block ran")
+            is_held.set()
+            await is_done.wait()
+
+    async def main():
+        holder = asyncio.create_task(hold())
+        await is_held.wait()
+        with pytest.raises(coord.AlreadyHeld, match="async with") as raised, here.sync.lock("a"):
+            pytest.fail("the block ran")
+        assert "reentrant" not in str(raised.value)
+        is_done.set()
+        await holder
+
+    is_held, is_done = asyncio.Event(), asyncio.Event()
     asyncio.run(main())
 
 

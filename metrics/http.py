@@ -8,7 +8,7 @@
     /               the dashboard without actions; its data is in /report.json, /jobs.json and /job.json
 
 There is no login, so the endpoints show only the type of an application's exception, and no config keys. The built-in
-server shows the dashboard only to peers on loopback, because lock names and job keys often come from requests.
+server shows the dashboard only to peers on this machine, because lock names and job keys often come from requests.
 
 A failed check returns 503 with the reason. Mount the endpoints as an app in an existing server (`wsgi`, `asgi`), or let
 the node start a small built-in server with `coord.Node(..., metrics=9464)`.
@@ -152,17 +152,21 @@ def _check_response(why_not: str) -> Response:
     return text_response(503, redacted_reason(why_not)) if why_not else text_response(200, "ok")
 
 
-def _refusal(environ: dict[str, Any]) -> Response | None:
-    """Return the built-in server's response if the peer may not read this path, and otherwise None."""
-    path = environ["PATH_INFO"]
-    if path in _OPEN_PATHS or path.startswith(_ELECTED) or ipaddress.ip_address(environ["REMOTE_ADDR"]).is_loopback:
+def _refusal(environ: dict[str, Any], bound: str) -> Response | None:
+    """Return the response of the built-in server at the address `bound` if the peer may not read this path."""
+    path, peer, own = environ["PATH_INFO"], ipaddress.ip_address(environ["REMOTE_ADDR"]), ipaddress.ip_address(bound)
+    # Compare with the bound address, and not the connection's. Rootless Podman gives every peer the container's own
+    # address, so a wildcard must admit only loopback.
+    if path in _OPEN_PATHS or path.startswith(_ELECTED) or peer.is_loopback or peer == own:
         return None
     port = environ["SERVER_PORT"]
+    target = "127.0.0.1" if own.is_unspecified else f"[{own}]" if own.version == 6 else own
     return text_response(
         403,
-        "This path is served only on loopback, because it has no login and can show data from your users' requests. "
+        f"This path is served only {'on loopback' if own.is_unspecified else f'to peers at {own}'}, because it has no "
+        "login and can show data from your users' requests. "
         f"Other machines can read {', '.join(_OPEN_PATHS)} and {_ELECTED}NAME. To see the status page, forward the "
-        f"port, as with `ssh -L {port}:127.0.0.1:{port} HOST` or `kubectl port-forward POD {port}`. You can also run "
+        f"port, as with `ssh -L {port}:{target}:{port} HOST` or `kubectl port-forward POD {port}`. You can also run "
         "`coord status` on that machine or in that container, or mount the admin page behind your application's "
         "login.",
     )
@@ -241,7 +245,7 @@ class Server(ThreadingMixIn, WSGIServer):
         app = _wsgi(health, registry)
 
         def guarded_app(environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
-            if refusal := _refusal(environ):
+            if refusal := _refusal(environ, str(self.server_address[0])):
                 return send_wsgi(refusal, environ, start_response)
             with guard.lock if environ["PATH_INFO"] == "/metrics" else contextlib.nullcontext():
                 return app(environ, start_response)

@@ -1,4 +1,4 @@
-"""The `metrics=` port shows the names that come from requests only to peers on loopback."""
+"""The `metrics=` port shows the names that come from requests only to peers on its own machine."""
 
 import json
 from pathlib import Path
@@ -8,6 +8,7 @@ import pytest
 from support.namespaces import why_no_namespaces
 
 PROGRAM = Path(__file__).parent / "programs/open_port.py"
+BOUND_PROGRAM = PROGRAM.with_name("bound_port.py")
 NETWORK = """
 ip link set lo up
 ip address add 192.0.2.1/32 dev lo
@@ -42,3 +43,15 @@ def test_other_machines_get_only_the_metrics_and_the_probes(harness, bind, remot
     for secret in SECRETS:
         assert any(secret in text for _, text in near.values())
         assert not any(secret in text for _, text in far.values())
+
+
+@pytest.mark.parametrize(("peer", "status"), [("192.0.2.1", 200), ("192.0.2.2", 403)])
+def test_a_port_on_one_address_admits_only_a_peer_at_that_address(harness, peer, status):
+    if reason := why_no_namespaces():
+        pytest.skip(reason)
+    network = f"ip address add 192.0.2.2/32 dev lo{NETWORK}"
+    host = harness.host("a", COORD_METRICS="192.0.2.1:9464")
+    program = host.start(BOUND_PROGRAM, "192.0.2.1", peer, prefix=("unshare", "--net", "sh", "-ec", network, "sh"))
+    code, text = json.loads(program.wait())
+    assert code == status
+    assert status == 200 or "ssh -L 9464:192.0.2.1:9464" in text

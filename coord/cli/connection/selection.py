@@ -19,7 +19,7 @@ from coord._backends.stores import Store, store_of
 from coord._client.moved import closed_warning
 from coord._settings import variables
 from coord._settings.paths import expand_path
-from coord.cli.connection.takeover import MemberConnection, has_live_worker, is_shared
+from coord.cli.connection.takeover import MemberConnection, connect_to_application, has_live_worker, is_shared
 from coord.cli.flags import REMOTE
 from coord.cli.output import complain
 from coord.errors import CoordError
@@ -167,6 +167,20 @@ class Selection:
                 if not len(ConfigMap(caller_of(connection.node))):
                     complain(f"The default group is empty in {self.store}. To use another, pass --group NAME.")
         return connection
+
+    def connect_or_start(self) -> ControlClient:
+        """Like `connect`, but run the stopped member of a single-member group. No data directory is created."""
+        if (path := self.data_dir) is None:
+            return self.connect()
+        if (client := connect_to_application(path, self.timeout)) is not None:
+            return client
+        from coord.cli.connection.standby import START_SECONDS, stand_in
+        from coord.cli.connection.stopped import read_directory
+
+        stored = read_directory(os.path.realpath(path))
+        if stored is None or not stored.is_only_member:
+            return self.connect()  # waits for a restart, or explains why no member is listening
+        return stand_in(stored, START_SECONDS if self.timeout is None else self.timeout)
 
     def connect_existing(self) -> ControlClient:
         """Like `connect`, for a command that cannot succeed in a new group, and so must not create one."""

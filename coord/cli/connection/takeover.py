@@ -7,7 +7,7 @@ import os
 import socket
 import time
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from typing import Any
 
 from coord._backends.control.client import ControlClient, Unreachable, control_address
@@ -19,6 +19,8 @@ from coord.cli.output import zoned_time
 from coord.errors import ErrorKind
 lazy from coord._backends.start_error import StartError, read_start_error
 
+#: Starts the name of the liveness lock of a member that a command runs.
+STANDBY_PREFIX = "coord-standby-"
 #: Seconds to wait for the next worker to run the member.
 _TAKEOVER_SECONDS = 10.0
 #: Seconds after the exit of the last worker during which its replacement may still be importing the application.
@@ -53,6 +55,11 @@ def is_shared(path: str) -> bool:
     from coord._consensus.storage.directory import GITIGNORE
 
     return os.path.exists(os.path.join(path, GITIGNORE))
+
+
+def is_standby(path: str) -> bool:
+    """Return whether a `coord` command, rather than the application, is running the member in `path`."""
+    return any(STANDBY_PREFIX in name for name in os.listdir(path))
 
 
 def has_live_worker(path: str) -> bool:
@@ -102,6 +109,39 @@ def await_catch_up(client: ControlClient, timeout: float | None) -> None:
         client.call("get", seconds, key="coord", linearizable=True)
 
 
+def connect_to_application(path: str, timeout: float | None) -> MemberConnection | None:
+    """Connect to the member in `path`. Return None if it is stopped, or if another command runs it.
+
+    Such a member ends with its command, and no worker would take over. Raises Unreachable if a process of the
+    application uses the directory, but does not respond.
+    """
+    deadline = clock() + _takeover_seconds(timeout)
+    try:
+        with ExitStack() as on_error:
+            client = on_error.enter_context(MemberConnection(path, timeout, awaits_restart=False))
+            with suppress(OSError):
+                if is_standby(path):
+                    return None
+            client.call("settings", _TAKEOVER_SECONDS if timeout is None else timeout)  # it may just have ended
+            on_error.pop_all()
+            return client
+    except Unreachable:
+        from coord._consensus.storage.directory import is_locked
+
+        if is_shared(path):
+            # Before the deadline, a worker has only just started, and the caller can attach to it.
+            is_in_use = clock() >= deadline and expects_member(path, awaits_restart=False)
+        else:
+            is_in_use = is_locked(path)
+        if is_in_use:
+            raise
+        return None
+
+
+def _takeover_seconds(timeout: float | None) -> float:
+    return _TAKEOVER_SECONDS if timeout is None else min(timeout, _TAKEOVER_SECONDS)
+
+
 class MemberConnection(ControlClient):
     """A connection to the member of a data directory. After a takeover, it repeats requests that had no effect."""
 
@@ -116,7 +156,7 @@ class MemberConnection(ControlClient):
             member pass False.
         """
         self.path = path
-        self._timeout = _TAKEOVER_SECONDS if timeout is None else min(timeout, _TAKEOVER_SECONDS)
+        self._timeout = _takeover_seconds(timeout)
         self._awaits_restart = awaits_restart
         super().__init__(control_address(None, path), path)
 

@@ -15,7 +15,7 @@ from coord.cli.output import complain, printable, report
 def delete_prefix(args: argparse.Namespace) -> int:
     prefix, group = args.key, selected(args)
     _check(args)
-    with group.connect_existing() as client:
+    with group.connect_existing() if group.store else group.connect_or_start() as client:
         if not group.store:
             confirm(args, client, prefix, args.timeout, "Nothing was deleted.")
         # The keys are listed only once, so that the command ends even if the application keeps adding keys.

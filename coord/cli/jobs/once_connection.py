@@ -9,32 +9,29 @@ from contextlib import ExitStack
 from coord._backends.control.client import ControlClient, Unreachable
 from coord._backends.control.errors import FAILED, USAGE, CommandError
 from coord._backends.member_config import ALONE
-from coord._backends.second_group import refuse_mistakes, refuse_replaced, refuse_shell_syntax, warn_about_container
+from coord._backends.second_group import refuse_replaced, refuse_shell_syntax
 from coord._consensus.names import job_lock
 from coord._consensus.storage import liveness
-from coord._consensus.storage.directory import IDENTITY, is_locked
+from coord._consensus.storage.directory import is_locked
 from coord._coordinator.coordinator import Coordinator
 from coord._extensions.jobs.admission import waits_after_restart
 from coord._extensions.jobs.rules import Period
 from coord._features.calls.caller import caller_of
 from coord._platform.clock import clock
-from coord._platform.users import other_owner
-from coord._settings.setting_warnings import alone_by_accident
 from coord.cli.connection.in_process import InProcessConnection
 from coord.cli.connection.selection import Selection, selected
 from coord.cli.connection.standby import (
     START_SECONDS,
+    check_alone,
     is_recovering,
-    is_standby,
     require_single,
+    stand_in,
     standby_worker,
-    start_stopped,
 )
 from coord.cli.connection.stopped import read_directory
-from coord.cli.connection.takeover import expects_member
+from coord.cli.connection.takeover import expects_member, is_standby
 from coord.errors import Unavailable
 from coord.options import Options
-from coord.transports.socket_paths import ATTACH, socket_path
 
 #: The longest session TTL plus the longest lock-delay.
 _EXPIRY_SECONDS = 360.0
@@ -98,31 +95,13 @@ def _connect_stopped(path: str, create: bool, is_done: IsDone) -> ControlClient 
             )
         refuse_shell_syntax("coord", path)
         refuse_replaced(path)
-        _check_alone(ALONE, path)
+        check_alone(ALONE, path)
         return InProcessConnection.owning(standby_worker(path, ALONE, "coord", Options()).start(START_SECONDS))
     require_single(stored)
     with InProcessConnection(stored.coordinator) as client:
         if is_done(client):
             return None
-    _require_shared_socket(path)
-    _check_alone(stored.coordinator.name, path)
-    return start_stopped(stored, START_SECONDS)
-
-
-def _check_alone(name: str, path: str) -> None:
-    """Check the settings before this command runs a member. A running member has been checked by its application."""
-    refuse_mistakes(alone_by_accident({}))
-    warn_about_container(name, path)
-
-
-def _require_shared_socket(path: str) -> None:
-    """Refuse to run another user's member if that user's workers could not attach to it."""
-    owner = other_owner(os.path.join(path, IDENTITY))
-    if owner is not None and os.path.dirname(socket_path(path, ATTACH)) != path:
-        raise CommandError(
-            f"Cannot run the member in {path!r} for user {owner}. The directory cannot hold a socket, so that user's "
-            "workers would be unable to start while the job is running. Run this command as that user."
-        )
+    return stand_in(stored, START_SECONDS)
 
 
 def _await_dead_holder(worker: Coordinator, path: str, lock: str) -> None:

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 import coord
-from coord.cli.connection.standby import is_standby
 from coord.cli.connection.stopped import read_directory
+from coord.cli.connection.takeover import is_standby
 from support.command_line import Process, environment, error_line, run, run_forked
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until

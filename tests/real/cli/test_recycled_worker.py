@@ -11,7 +11,7 @@ import pytest
 import coord
 from coord._backends.control.client import ControlClient
 from coord.cli.connection.selection import Selection
-from coord.cli.connection.standby import is_standby
+from coord.cli.connection.takeover import is_standby
 from support.command_line import Process, output
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until

@@ -113,7 +113,7 @@ def test_exit_codes_are_those_of_a_running_member(directory: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    "command", ["get k --linearizable", "watch", "status", "leader", "put k w", "delete k", "register get k", "txn ls"]
+    "command", ["get k --linearizable", "watch", "status", "leader", "job pause mail", "register get k", "txn ls"]
 )
 def test_commands_that_need_a_running_member_still_fail(directory: Path, command: str) -> None:
     assert "no node is listening" in error_line(1, *command.split(), "-d", str(directory))

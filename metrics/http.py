@@ -32,6 +32,7 @@ from coord._concurrency.event_loops import to_thread
 from coord._logs.logs import blocking_logger
 from coord._platform import sigpipe
 from coord._platform.own_threads import new_thread
+from coord._platform.sleeping import sleep
 from coord._platform.sockets import bind_exclusively
 from coord._reporting.redaction import redacted_reason
 from coord.metrics.collector import GLOBAL
@@ -286,7 +287,7 @@ class Server(ThreadingMixIn, WSGIServer):
         except OSError as error:
             # The connection stays in the backlog, so `serve_forever` would retry in a busy loop.
             if error.errno in (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM):
-                time.sleep(_ACCEPT_RETRY_SECONDS)
+                sleep(_ACCEPT_RETRY_SECONDS)
             raise
 
     def verify_request(self, request: Any, client_address: Any) -> bool:

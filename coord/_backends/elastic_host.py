@@ -6,7 +6,6 @@ group.
 """
 
 import random
-import time
 
 from coord._backends import presence
 from coord._backends.helper import Helper
@@ -17,6 +16,7 @@ from coord._consensus.storage.directory import is_locked
 from coord._consensus.wire.client_messages import Declined
 from coord._durations import deadline_after, time_left
 from coord._platform.clock import clock
+from coord._platform.sleeping import sleep
 from coord.errors import CoordError
 
 #: The member's process waits this long for the host's other processes to start their stops. A server signals its
@@ -67,7 +67,7 @@ class ElasticHost(Host):
                     return
             elif in_use or self.problem is not None or presence.has_left(self._path):
                 return
-            time.sleep(presence.POLL_SECONDS)
+            sleep(presence.POLL_SECONDS)
 
     @property
     def expects_member(self) -> bool:

@@ -5,7 +5,6 @@ if several processes stop together, at least one finds none. The kernel releases
 """
 
 import os
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -18,6 +17,7 @@ from coord._platform.clock import clock
 from coord._platform.descriptors import Descriptors
 from coord._platform.files import NO_FOLLOW
 from coord._platform.interrupts import ignoring, reraise_interrupt
+from coord._platform.sleeping import sleep
 from coord._text.remedies import with_remedy
 from coord.errors import ConfigurationError, IdentityError, Unavailable
 
@@ -40,7 +40,7 @@ class Presence:
                 if clock() >= deadline:
                     self.release()
                     raise Unavailable(f"A paused process has locked {directory}/{_FILE}. Resume or kill that process.")
-                time.sleep(POLL_SECONDS)
+                sleep(POLL_SECONDS)
         except OSError as error:
             self.release()
             reraise_interrupt(error)

@@ -6,7 +6,6 @@ import math
 import os
 import queue
 import threading
-import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
@@ -21,6 +20,7 @@ from coord._platform.gil import lower_switch_interval, restore_switch_interval
 from coord._platform.interrupts import call_locked, ignoring, reraise_interrupt
 from coord._platform.own_threads import new_thread
 from coord._platform.signals import SIGNALS_END_WAITS
+from coord._platform.sleeping import sleep
 from coord._platform.statements import InterruptSafeCondition
 from coord.errors import CoordError, ForkedError, Unavailable, kind_of, with_kind
 
@@ -309,7 +309,7 @@ def start_thread(thread: threading.Thread, deadline: float) -> None:
                 raise Unavailable(
                     f"Cannot start the thread {thread.name}: {error}. Nothing was started. {THREAD_LIMIT_REMEDY}"
                 ) from error
-        time.sleep(_NO_THREAD_SECONDS)  # there is no notification when a thread becomes available
+        sleep(_NO_THREAD_SECONDS)  # there is no notification when a thread becomes available
 
 
 class ReentrantEvent(threading.Event):

@@ -23,6 +23,7 @@ from coord._platform import forks
 from coord._platform.forks import ForkGuard
 from coord._platform.frames import call_site
 from coord._platform.interrupts import Mutex, acquire_into, ignoring, interrupt_in
+from coord._platform.sleeping import sleep
 from coord._text.strings import printable, printable_lines
 
 #: Maximum number of queued messages. Further messages are dropped and counted.
@@ -208,7 +209,7 @@ class _Writer:
         while (self._waiting or self._dropped or self._writing.locked()) and time.monotonic() < deadline:
             self._begin()
             # The lock may precede gevent's patches. Waiting for it would then block the writer's greenlet too.
-            time.sleep(0.001)
+            sleep(0.001)
 
     def _begin(self) -> None:
         """Start the writer thread if needed. A running writer checks the queue again after it releases the lock."""

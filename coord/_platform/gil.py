@@ -11,6 +11,8 @@ Long-running Python code on any of coord's threads should yield the GIL often by
 import sys
 import time
 
+from coord._platform.sleeping import sleep
+
 #: This build of Python can run without the GIL.
 IS_OPTIONAL = "free-threading" in sys.version
 #: Python's default switch interval, in seconds.
@@ -50,7 +52,7 @@ def restore_switch_interval(who: object) -> None:
 def yield_gil() -> None:
     """Yield the GIL briefly during long-running work. This has to sleep, because a thread that is waiting for the GIL
     cannot signal an event."""
-    time.sleep(_YIELD_SECONDS)
+    sleep(_YIELD_SECONDS)
 
 
 class ContentionDetector:
@@ -74,7 +76,7 @@ class ContentionDetector:
 def _lateness() -> float:
     """Sleep briefly, and return how many seconds late the sleep ended."""
     started = time.perf_counter()
-    time.sleep(_PAUSE)
+    sleep(_PAUSE)
     return time.perf_counter() - started - _PAUSE
 
 

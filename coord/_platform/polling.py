@@ -9,6 +9,8 @@ import select
 import sys
 import time
 
+from coord._platform.sleeping import sleep
+
 #: FD_SETSIZE in CPython for Windows. Incoming connections do not count, because libzmq polls them.
 SELECT_MAX = 512
 #: Ctrl-C does not interrupt `select` on Windows, so Python handles it only between two calls.
@@ -43,7 +45,7 @@ class SelectPoll:
 
 def _select(events: dict[int, int], seconds: float) -> set[int]:
     if not events:
-        time.sleep(seconds)  # Winsock rejects three empty sets
+        sleep(seconds)  # Winsock rejects three empty sets
         return set()
     readers = [fd for fd in events if events[fd] & READABLE]
     writers = [fd for fd in events if events[fd] & WRITABLE]

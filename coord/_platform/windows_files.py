@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 assert sys.platform == "win32" or not TYPE_CHECKING
 
 from coord._platform.interrupts import ignoring  # noqa: E402
+from coord._platform.sleeping import sleep  # noqa: E402
 from coord._platform.windows_acl import READ, WRITE, current_user, others_with, owner_only  # noqa: E402
 from coord._platform.windows_api import close_handle, declare  # noqa: E402
 
@@ -72,7 +73,7 @@ def _retry[T](seconds: float, call: Callable[[], T]) -> T:
         try:
             return call()
         except PermissionError:
-            time.sleep(_RETRY_SECONDS)
+            sleep(_RETRY_SECONDS)
     return call()
 
 
@@ -177,7 +178,7 @@ def lock(descriptor: int, *, shared: bool = False, wait: bool = False) -> None:
                 raise
             if not wait:
                 raise BlockingIOError(errno.EAGAIN, "The file is locked") from None
-        time.sleep(_RETRY_SECONDS)
+        sleep(_RETRY_SECONDS)
 
 
 def unlock(descriptor: int) -> None:

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import NoReturn
 
 from coord._logs.logs import blocking_logger
+from coord._platform.sleeping import sleep
 from coord._process.exit_requests import members_of
 from coord.errors import CoordError, PermanentError, TransactionAborted
 
@@ -40,5 +41,5 @@ def end_worker(error: BaseException, is_wanted: Callable[[], bool] = lambda: Tru
     )
     deadline = time.monotonic() + _DELAY_SECONDS
     while is_wanted() and time.monotonic() < deadline:
-        time.sleep(_POLL_SECONDS)
+        sleep(_POLL_SECONDS)
     sys.exit(1)

@@ -1,11 +1,11 @@
 """Calls a function later, without disturbing a process that has just been forked."""
 
 import _thread
-import time
 from collections.abc import Callable
 
 from coord._logs.logs import blocking_logger
 from coord._platform import forks, green_threads
+from coord._platform.sleeping import current_sleep
 from coord._process import gunicorn, uwsgi
 
 #: Seconds between two checks of whether a call is still postponed.
@@ -26,7 +26,7 @@ def call_later(
     if forks.is_about_to_exec():
         return
     call = green_threads.on_this_hub(function)
-    sleep = time.sleep  # gevent's patches would replace `time.sleep`
+    sleep = current_sleep()  # now, because a native thread must not use gevent's function after a later patch
 
     def wait_and_call() -> None:
         sleep(seconds)

@@ -10,7 +10,6 @@ exit handler that waits for child processes, and so changes its order among the 
 import os
 import sys
 import threading
-import time
 from collections.abc import Callable
 
 # `thread_pools` registers its exit hook on import. Hooks run in reverse order, so import it before coord registers its
@@ -23,6 +22,7 @@ from coord._platform import forks
 from coord._platform.clock import clock
 from coord._platform.frames import is_executing
 from coord._platform.modules import imported
+from coord._platform.sleeping import sleep
 from coord._process import stop_limits
 
 _POLL_SECONDS = 0.02
@@ -125,7 +125,7 @@ def has_application_ended() -> bool:
         if None in states or (not is_idle and clock() >= deadline):
             return False
         was_idle = is_idle
-        time.sleep(_POLL_SECONDS)
+        sleep(_POLL_SECONDS)
     return True
 
 

@@ -11,6 +11,7 @@ from typing import Any, Protocol
 
 from coord._client.conditions import RESPONSE_SECONDS
 from coord._client.loop import Loop
+from coord._concurrency.async_sleep import sleep
 from coord._concurrency.call_queues import THREADS, CallQueues, kind_of_call
 from coord._concurrency.callback_scope import call_in_scope
 from coord._concurrency.event_loops import TaskWaiter, outcome_of
@@ -152,7 +153,7 @@ class Bridge:
             except Unavailable:
                 if clock() >= deadline:
                     raise
-            await asyncio.sleep(min(_NO_THREAD_SECONDS, deadline - clock()))
+            await sleep(min(_NO_THREAD_SECONDS, deadline - clock()))
         outcome, timer = outcome_of(work), None
         try:
             if seconds < math.inf:

@@ -21,6 +21,7 @@ from functools import partial
 from inspect import isawaitable
 from typing import TYPE_CHECKING, Any, Protocol, overload
 
+from coord._concurrency.async_sleep import sleep
 from coord._concurrency.event_loops import Cancellations, Interruption, outcome_of, this_task
 from coord._extensions.jobs.admission import Acquire, Sleep
 from coord._extensions.jobs.controls import JobControls
@@ -318,7 +319,7 @@ async def _admit(bridge: Bridge, job: JobSettings, run: JobInvocation) -> None:
             if isinstance(step, Acquire):
                 result = await acquire(bridge, step.lock, True, step.timeout)
             elif isinstance(step, Sleep):
-                await asyncio.sleep(step.seconds)
+                await sleep(step.seconds)
             else:
                 result = await bridge.query(step)
     except StopIteration:

@@ -1,12 +1,12 @@
 """Runs the application's reads for asyncio. `coord._features.config.reads` has their rules."""
 
-import asyncio
 from datetime import timedelta
 from functools import partial
 from operator import methodcaller
 from typing import Any
 
 from coord._client.view import UNKNOWN, GroupView
+from coord._concurrency.async_sleep import sleep
 from coord._concurrency.event_loops import TaskWaiter
 from coord._consensus.machine.records import KeyRecord
 from coord._features.calls.local_view import LocalView
@@ -54,7 +54,7 @@ async def value(
         view = _plain_view(bridge, linearizable, timeout, max_age, min_revision)
         if view is not None and (encoded := view.value_from_memory(key, max_age)) is not UNKNOWN:
             if always_yields or max_age is not None or type(view) is RemoteView:
-                await asyncio.sleep(0)  # a loop that only polls a flag must let other tasks run
+                await sleep(0)  # a loop that only polls a flag must let other tasks run
             return encoded
     except CoordError:
         pass  # `read` raises it again, after other tasks have run
@@ -70,11 +70,11 @@ async def record(
         if view is not None and (store := view.copy_in_memory(max_age)) is not None:
             found = store.get(key)
             if max_age is not None:
-                await asyncio.sleep(0)
+                await sleep(0)
             return found
         answer = view.remembered(key) if type(view) is RemoteView and type(key) is str else None
         if view is not None and answer and view.value_from_memory(key, max_age) is not UNKNOWN:
-            await asyncio.sleep(0)
+            await sleep(0)
             return None if answer.value is None else record_of(answer.value)
     except CoordError:
         pass  # as in `value`
@@ -99,7 +99,7 @@ async def read[T](
             except (Unavailable, TooStale) as error:
                 attempts.continue_after(error)
     except CoordError:
-        await asyncio.sleep(0)
+        await sleep(0)
         raise
 
 
@@ -126,5 +126,5 @@ async def _attempt[T](
     if view.has_moved:
         await bridge.query(reads.check_moved, view)
     elif not has_waited:
-        await asyncio.sleep(0)
+        await sleep(0)
     return look.found

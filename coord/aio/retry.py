@@ -1,11 +1,11 @@
 """`run_transaction` for asyncio. The retry rule is in `coord._extensions.transactions.retry`."""
 
-import asyncio
 import random
 from collections.abc import Callable
 from inspect import isawaitable
 from typing import Any
 
+from coord._concurrency.async_sleep import sleep
 from coord._extensions.transactions.retry import TransactionRetries
 from coord._features.usage.callbacks import check_callable, check_result
 from coord.aio.transactions import DistributedTransaction
@@ -26,4 +26,4 @@ async def run_transaction(
         except Exception as error:
             if (backoff := retries.backoff_after(tx.sync, error)) is None:
                 raise
-        await asyncio.sleep(random.SystemRandom().uniform(0, backoff))
+        await sleep(random.SystemRandom().uniform(0, backoff))

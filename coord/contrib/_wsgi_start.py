@@ -6,7 +6,6 @@ server has loaded the application, so that an idle site runs its jobs too.
 
 import os
 import sys
-import time
 from collections.abc import Mapping
 from functools import partial
 from typing import Any
@@ -14,6 +13,7 @@ from weakref import WeakKeyDictionary
 
 from coord._features.calls.caller import Caller
 from coord._platform import forks, modules
+from coord._platform.sleeping import sleep
 from coord._process import delayed, frameworks, server
 from coord._process.who_serves import Evidence, Facts, decide
 from coord.contrib._plugin import check_sigterm, serve_in_background
@@ -98,7 +98,7 @@ def serve_after(caller: Caller, importing: list[Any], seconds: float) -> None:
         if has_requests():
             return
         caller.lifecycle.reopen()  # before the delay, so that a `stop` during the delay is final
-        time.sleep(seconds)
+        sleep(seconds)
         if not has_requests() and _serves_once_loaded():
             caller.serving.request(Evidence.LOADED)
             caller.lifecycle.connect_soon()

@@ -10,13 +10,12 @@ may report readiness itself, which starts the watchdog, so a worker also sends p
 """
 
 import os
-import time
 from functools import partial
 
 import coord.aio
 from coord._client.loop import Loop
 from coord._concurrency.threads import Dispatcher
-from coord._coordinator.coordinator import Coordinator
+from coord._coordinator.coordinator import Coordinator, backend_of
 from coord._coordinator.health import ClientHealth, MemberHealth
 from coord._features.calls.caller import Caller, caller_of
 from coord._logs.logs import Log
@@ -24,6 +23,7 @@ from coord._platform import forks
 from coord._platform.platforms import require_posix
 from coord._platform.posix import socket
 from coord._platform.sigpipe import NO_SIGNAL
+from coord._platform.sleeping import sleep
 from coord._process import delayed, frameworks, server
 from coord._process.who_serves import Evidence
 from coord.errors import ConfigurationError
@@ -97,12 +97,12 @@ def _ping_until_started(caller: Caller, address: str) -> None:
     sender = _Sender(address)
     while caller.lifecycle.start_pending and _is_worker():
         sender.send("WATCHDOG=1")
-        time.sleep(_ping_seconds())
+        sleep(_ping_seconds())
 
 
 class _Notifier:
     def __init__(self, coordinator: Coordinator, loop: Loop, address: str) -> None:
-        self._health = coordinator.health()
+        self._health = backend_of(coordinator).health()
         self._caller = caller_of(coordinator)
         self._name = coordinator.name
         self._loop = loop

@@ -106,7 +106,8 @@ async def _run_async(steps: AsyncGenerator[object], leadership: Leadership, name
         task = asyncio.current_task()
         try:
             if task.cancelling() and leadership.stopping.is_set():
-                await asyncio.sleep(0)  # the cancellation is pending, or the function has swallowed it
+                # The cancellation is pending, or the function has swallowed it. A test may mock `asyncio.sleep`.
+                await asyncio.tasks.sleep(0)
                 raise asyncio.CancelledError
             await asyncio.Future()
         except asyncio.CancelledError:

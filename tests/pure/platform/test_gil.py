@@ -130,6 +130,7 @@ class Machine:
 def test_a_cpu_bound_thread_is_detected(monkeypatch, share, delay, found):
     machine = Machine(share, delay)
     monkeypatch.setattr(gil, "time", machine)
+    monkeypatch.setattr(gil, "sleep", machine.sleep)
     rivals = gil.ContentionDetector()
     machine.now += 2.0
     assert rivals.is_contended() == found

@@ -379,6 +379,22 @@ def test_only_commands_call_the_builtin_open() -> None:
     assert not offenders(found)
 
 
+def mockable_sleeps(source: list[ast.AST]) -> set[str]:
+    """Find each use of the two names. An import of the function would keep a mock that is active at that time."""
+    used = {dotted(node) for node in source if isinstance(node, ast.Attribute) and node.attr == "sleep"}
+    imported = (node for node in source if isinstance(node, ast.ImportFrom))
+    used |= {f"{node.module}.{alias.name}" for node in imported for alias in node.names}
+    return used & {"time.sleep", "asyncio.sleep"}
+
+
+def test_only_commands_use_the_standard_sleeps() -> None:
+    """An application's tests may mock them. Use `coord._platform.sleeping` or `coord._concurrency.async_sleep`."""
+    for line in ("time.sleep(1)", "wait = asyncio.sleep", "from time import sleep as pause"):
+        assert mockable_sleeps(list(ast.walk(ast.parse(line))))
+    library = {name: path for name, path in SOURCES.items() if not within(name, "coord.cli")}
+    assert not offenders({name: mockable_sleeps(nodes(path)) for name, path in library.items()})
+
+
 def test_forbidden_imports_calls_and_except_clauses_never_appear() -> None:
     found = {}
     for path in [*SOURCES.values(), *EXAMPLES.values()]:

@@ -151,8 +151,8 @@ def test_a_change_waits_a_limited_time_for_a_reader(tmp_path, path, opened, monk
     with target.open("rb") as reader:
         with pytest.raises(PermissionError):
             change(path, str(target))
-        frozen = SimpleNamespace(monotonic=lambda: 0, sleep=lambda _: reader.close())
-        monkeypatch.setattr("coord._platform.windows_files.time", frozen)
+        monkeypatch.setattr("coord._platform.windows_files.time", SimpleNamespace(monotonic=lambda: 0))
+        monkeypatch.setattr("coord._platform.windows_files.sleep", lambda _: reader.close())
         change(path, str(target))
     assert len(os.listdir(tmp_path)) == 1
 

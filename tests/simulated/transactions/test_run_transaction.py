@@ -167,7 +167,7 @@ def test_a_task_backs_off_without_the_global_random_generator(group, monkeypatch
     async def sleep(seconds):
         delays.append(seconds)
 
-    monkeypatch.setattr(asyncio, "sleep", sleep)
+    monkeypatch.setattr("coord.aio.retry.sleep", sleep)
     with pytest.raises(sqlite3.OperationalError):
         asyncio.run(coord.aio.Coordinator(group["a"]).run_transaction(Mock(side_effect=LOCKED)))
     assert [0 <= delay <= 0.1 * 2**number for number, delay in enumerate(delays)] == [True] * 4

@@ -6,7 +6,6 @@ failed or that another connection will finish.
 """
 
 import sys
-import time
 from abc import abstractmethod
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -24,6 +23,7 @@ from coord._extensions.transactions.participants.driver import (
 )
 from coord._extensions.transactions.participants.driver_errors import sqlstate
 from coord._platform.clock import clock
+from coord._platform.sleeping import sleep
 
 _POLL_SECONDS = 0.005
 
@@ -135,7 +135,7 @@ class _Psycopg3(_Psycopg):
         while pgconn.transaction_status == ACTIVE and clock() < deadline:
             pgconn.consume_input()
             if pgconn.is_busy():
-                time.sleep(_POLL_SECONDS)
+                sleep(_POLL_SECONDS)
             else:
                 pgconn.get_result()
 

@@ -43,7 +43,7 @@ def test_the_name_of_a_package_is_not_enough_to_ignore_requests(here, monkeypatc
 
 def test_a_stop_before_the_delayed_start_is_final(here, monkeypatch):
     monkeypatch.setattr(_wsgi_start.delayed, "call_later", lambda seconds, function, **conditions: function())
-    monkeypatch.setattr(_wsgi_start, "time", SimpleNamespace(sleep=lambda seconds: here.stop()))
+    monkeypatch.setattr(_wsgi_start, "sleep", lambda seconds: here.stop())
     wsgi.serve(here)
     with pytest.raises(coord.ClosedError):
         here.config.get("key")

@@ -9,6 +9,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, NoReturn, Self, Unpack, overload
 
 from coord._coordinator.backend import Backend
+from coord._coordinator.current_health import CurrentHealth
 from coord._coordinator.health import Health
 from coord._durations import in_seconds
 from coord._extensions import register as registers
@@ -179,6 +180,7 @@ class Coordinator:
         `name`, `loop_lag` and `started_at` and the role "client". With `coord.open`, the process that runs the member
         reports the member's role. On etcd, the indexes are etcd's revision, and there is no leader or member list.
         """
+        self._caller.await_start(None)  # first, because the start may install a temporary group's backend
         return backend_of(self).status()
 
     def health(self) -> Health:
@@ -187,6 +189,8 @@ class Coordinator:
         `why_not_alive()`, `why_not_ready()` and `why_not_raft_leader()` each return within about a second: "" on
         success, or the reason for the failure.
         """
+        if self._caller.lifecycle.is_restartable:
+            return CurrentHealth(self._caller, partial(backend_of, self))
         return backend_of(self).health()
 
     def wait_ready(self, timeout: float | timedelta | None = None) -> bool:

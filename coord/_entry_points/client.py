@@ -139,6 +139,7 @@ class Client(Coordinator):
     @property
     def home(self) -> str | None:
         """The name of the attached member, or None. On etcd or PostgreSQL, the server's host and port."""
+        self._caller.await_start(None)  # first, because the start may install a temporary group's backend
         return backend_of(self).home
 
     def __repr__(self) -> str:

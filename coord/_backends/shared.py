@@ -30,6 +30,7 @@ from coord._durations import deadline_after, time_left
 from coord._features.calls.status import Status
 from coord._features.elections.local_leader import LocalHost
 from coord._features.healthcheck import watch_health
+from coord._features.stopping import exits
 from coord._logs.logs import Log
 from coord._platform.clock import clock
 from coord._platform.green_threads import is_gevent_patched
@@ -166,6 +167,7 @@ class SharedBackend(ClientBackend):
         self._host = self._host_class(self._make_member, *places, self._wanted, self._lost, self._make_helper)
         self._host.policy = StartPolicy(needs_metrics=self.needs_metrics)
         try:
+            exits.register(self)  # before the member does, so that an exit aborts this start and stops the member last
             self._host.start(timeout)
             self._liveness = LivenessLock(self._data_dir, self._caller.owner.rpartition("~")[2], NEWEST)
             if not self.config.voters:
@@ -204,6 +206,7 @@ class SharedBackend(ClientBackend):
             super()._close(deadline - reserve, end_session=end_session)
         finally:
             host.stop(max(0.0, deadline - clock()))
+            exits.unregister(self)  # the start may have failed before it had a loop
             for lock in (self._liveness, self._user):
                 if lock is not None and end_session:
                     lock.release()

@@ -21,7 +21,8 @@ LINKS = ("endpoints", "peers", "seeds")
 LINKS_AND_FILE = (*LINKS, "config")
 ALONE = "That leaves this machine in a group of its own, which shares no locks, leaders or jobs with other machines."
 LOAD_EARLIER = (
-    "Load the variables, for example with load_dotenv(), before importing the module that creates the coordinator."
+    "Load the variables, for example with load_dotenv(), above the call of from_env(), in the module that makes that "
+    "call."
 )
 
 #: The `difflib` ratio from which an unknown name counts as a misspelling. Two swapped letters in "peers" give 0.8.

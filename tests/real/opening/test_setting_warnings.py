@@ -152,6 +152,7 @@ def test_a_variable_that_is_set_before_the_start_prevents_it(monkeypatch, in_pro
     here = coord.from_env(data_dir="d", registry=None)
     monkeypatch.setenv("COORD_ENDPOINTS", URL)
     assert_refused(here.start, "already read the environment when the application set COORD_ENDPOINTS")
+    assert_refused(here.start, "above the call of from_env.*, in the module that makes that call")
 
 
 @pytest.mark.parametrize(

@@ -3,7 +3,8 @@
 A snapshot is taken at the first batch past each multiple of `snapshot_entries`. These log indexes are the same on every
 member of every release, so members compare their state hashes there. In between, a snapshot is taken whenever the log
 has grown by `snapshot_bytes`, or by the size of the config map if that is larger. Members agree on these indexes too,
-unless one started from an unscheduled snapshot; it agrees again from the next multiple on.
+unless one started from an unscheduled snapshot; it agrees again from the next multiple on. On a full disk, a
+member also takes a snapshot after each log segment, which does not move that schedule.
 
 Work that is slow with a large state runs on a background thread: encoding, disk I/O, reading a pulled snapshot, and
 comparing it with the state that it replaces. That thread yields the GIL often, because it would otherwise block the
@@ -55,6 +56,8 @@ _LAST_BYTES_PER_ENTRY = 400
 _LAST_BYTES = 8 << 20
 #: The final snapshot is abandoned after this long.
 _LAST_SECONDS = 0.25
+#: The time between two warnings that the member is working on a full disk.
+_FULL_DISK_WARNING_SECONDS = 600.0
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -100,6 +103,12 @@ class Snapshots:
         self.started_index = 0
         #: Bytes of the batches after `_last_index`, up to the log index `_counted`.
         self._log_bytes = self._counted = 0
+        #: `applied` ignores a shorter log. This is `_every_bytes`, or 0 while the storage is waiting for a snapshot, so
+        #: that a disk with free space costs no check for each batch.
+        self._check_bytes = self._every_bytes
+        #: The value of `Storage.snapshot_wanted` when a snapshot failed. A state that does not fit is tried only once.
+        self._failed_wanted = 0
+        self._warn_at = float("-inf")
         self._taking = False
         self._pulling: tuple[SnapshotMeta, SnapshotSink] | None = None
         self._ready: _PulledSnapshot | None = None
@@ -108,6 +117,7 @@ class Snapshots:
         self._deliver_at = float("inf")
         #: Rows of replaced states. They are kept while a snapshot is being written, because it may still use them.
         self._discarded: list[Frozen] = []
+        storage.on_snapshot_wanted(self._check_next_batch)
 
     def recover(self, meta: SnapshotMeta) -> None:
         """Load the state from the member's own snapshot at startup. Raises StorageError like `restore`."""
@@ -209,11 +219,44 @@ class Snapshots:
         self._counted = batch.last
         if batch.last // self._every != self._last_index // self._every:
             self._report(self._metadata(core, batch.last, batch.term))
-        elif self._log_bytes < self._every_bytes or self._log_bytes < self._machine.store.state_bytes:
+        elif self._log_bytes < self._check_bytes or self._log_bytes < self._machine.store.state_bytes:
+            return
+        elif self._log_bytes < self._every_bytes:
+            self._make_room(batch.last, batch.term)
             return
         self._last_index, self._log_bytes = batch.last, 0
         if not self._taking and not transfer.wanted(core):
             self._take(core, batch.last, batch.term)
+
+    def make_room(self) -> None:
+        """On a full disk, compact the log early. Call this periodically, because a full log applies no more batches."""
+        if self._failed_wanted or self._storage.snapshot_wanted:
+            self._make_room(self._core.applied, self._core.log.term_at(self._core.applied))
+
+    def _check_next_batch(self) -> None:
+        """Make the next call of `applied` check for a full disk. Any thread may call this."""
+        self._check_bytes = 0
+
+    def _make_room(self, last: int, term: int | None) -> None:
+        """Take the snapshot that lets the storage delete its oldest segment. The state ends at the index `last`."""
+        self._check_bytes = self._every_bytes  # first, so that a request from the sync thread is not lost
+        core, wanted = self._core, self._storage.snapshot_wanted
+        if wanted in (0, self._failed_wanted):
+            self._failed_wanted = wanted
+            return
+        if core.now >= self._warn_at:
+            self._warn_at = core.now + _FULL_DISK_WARNING_SECONDS
+            _log.warning(
+                "%s: the disk is full. This member has released its reserved space, and continues as long as its state "
+                "fits there and no other program takes that space. Free up space outside the data directory.",
+                self._name,
+            )
+        if core.snapshot is not None and core.snapshot.index >= wanted:
+            self._storage.compact(core.snapshot.index)
+        elif last < wanted or term is None or self._taking or transfer.wanted(core):
+            self._check_next_batch()
+        else:
+            self._take(core, last, term)
 
     def renew(self) -> None:
         """Take a snapshot now, outside the regular schedule, because the latest stored snapshot is unusable."""
@@ -270,6 +313,7 @@ class Snapshots:
 
     def _take(self, core: Core, last: int, term: int) -> None:
         self._taking, self.started_index = True, last
+        self._storage.set_taking_snapshot(True)
         meta = self._metadata(core, last, term)
         # The reference to the frozen state is released after the last chunk is consumed.
         chunks = self._machine.capture().chunks(yield_gil)
@@ -355,6 +399,7 @@ class Snapshots:
 
     def _take_done(self, meta: SnapshotMeta) -> None:
         self._taking = False
+        self._storage.set_taking_snapshot(False)
         self._dismantle()
         self._counters.snapshots_taken += 1
         self._core.snapshot_taken(meta)
@@ -362,6 +407,8 @@ class Snapshots:
 
     def _take_failed(self, problem: str) -> None:
         self._taking = False
+        self._storage.set_taking_snapshot(False)
+        self._failed_wanted = self._storage.snapshot_wanted
         self._dismantle()
         self._counters.snapshots_failed += 1
         _log.warning(

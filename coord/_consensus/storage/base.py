@@ -151,6 +151,20 @@ class Storage(Protocol):
         ...
 
     @property
+    def snapshot_wanted(self) -> int:
+        """On a full disk, the index that a snapshot must reach so that `compact` can free space. Otherwise 0."""
+        ...
+
+    def on_snapshot_wanted(self, callback: Callable[[], None]) -> None:
+        """Call `callback` whenever the log fills a segment on a full disk. It may run on any thread, and during a
+        write, so it must not call the storage."""
+        ...
+
+    def set_taking_snapshot(self, is_taking: bool) -> None:
+        """Record whether a snapshot is being written. On a full disk, the log leaves the remaining space to it."""
+        ...
+
+    @property
     def acceptor_backlog(self) -> int:
         """The number of log bytes that cannot be deleted until `save_acceptor` is called."""
         ...

@@ -407,7 +407,7 @@ class SnapshotStore:
     def find_parts(self) -> None:
         """Find the snapshot parts that an earlier process downloaded, and delete obsolete parts. Call `load` first."""
         found = [part for name in self._files.names(self._directory) if (part := _read_part(name)) is not None]
-        newest = max(self._kept, default=0)
+        newest = self.newest_index
         best = max((part[:3] for part in found if part.snapshot > newest), default=None)
         held = 0
         for part in sorted(found):
@@ -479,8 +479,13 @@ class SnapshotStore:
         return snapshot_name(max(kept)) if kept else None
 
     @property
+    def newest_index(self) -> int:
+        """The log index of the newest snapshot, or 0 if there is none."""
+        return max(self._kept, default=0)
+
+    @property
     def log_needed_after(self) -> int:
-        """The index after which the log must keep all entries.
+        """The index after which the log must keep all entries, unless the disk is full.
 
         This is the index of the older of the two stored snapshots, or 0 if fewer than two snapshots exist.
         """

@@ -28,7 +28,7 @@ class VolatileStorage:
         self.full = False
         self.why_full = ""
         self.is_skipping_syncs = False
-        self._durable = self.acceptor_durable = self.acceptor_backlog = 0
+        self._durable = self.acceptor_durable = self.acceptor_backlog = self.snapshot_wanted = 0
         self._stream = StreamEnd()
         self._lock = threading.Lock()
         self._snapshots: dict[int, bytes] = {}
@@ -49,6 +49,12 @@ class VolatileStorage:
 
     def write_acceptor(self, number: int, data: bytes) -> None:
         self.acceptor_durable = number
+
+    def on_snapshot_wanted(self, callback: Callable[[], None]) -> None:
+        """Do nothing, because there is no disk that could fill up."""
+
+    def set_taking_snapshot(self, is_taking: bool) -> None:
+        """Do nothing, because the log and the snapshots do not compete for space."""
 
     def save_acceptor(self, number: int, pieces: Iterable[bytes]) -> None:
         """Do nothing, because there is no log to compact."""

@@ -90,6 +90,20 @@ def test_a_snapshot_taken_while_the_log_waits_for_space_loses_no_queued_write() 
     assert not recovered.damage and recovered.snapshot is not None and recovered.snapshot.index == 9
 
 
+def test_a_full_log_does_not_begin_at_an_entry_that_the_snapshot_replaces() -> None:
+    """A pulled snapshot ends where a segment ends, but in another term, and the log has no room to record that."""
+    disk = MemoryDisk()
+    storage = open_storage(disk)
+    storage.recover()
+    put(storage, appended(1, 1, 1, size=300), appended(2, 2, 1, size=300))
+    take_snapshot(storage, 1, 2)
+    storage._reserve.release()
+    disk.capacity = used(disk)
+    storage.compact(1)
+    disk.capacity = None
+    assert open_storage(power_cut(disk)).recover().damage == ""
+
+
 class Stopped(BaseException):
     """Simulates the death of the process."""
 

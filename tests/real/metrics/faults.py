@@ -1,5 +1,6 @@
 """Groups of real members that export metrics, and the faults that can be injected into them."""
 
+import itertools
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,6 +14,8 @@ from support.waiting import until
 #: The alert thresholds assume the default election timeout. These options make locks expire and disks fill sooner.
 OPTIONS: dict[str, Any] = {"session_ttl": 6.0, "wal_segment_bytes": 256 << 10}
 VALUE_BYTES = 50_000
+#: The state must outgrow the reserve, or a member would keep working on a full disk.
+KEYS = 8
 
 
 class LoadedGroup(ScrapedGroup):
@@ -52,8 +55,9 @@ class LoadedGroup(ScrapedGroup):
 
     def _write(self) -> None:
         with coord.connect(list(self.peers.values()), name="writer", group=self.name) as client:
+            keys = itertools.cycle(range(KEYS))
             while not self._done.wait(0.2):
-                client.config.put("key", "x" * VALUE_BYTES, timeout=60.0)
+                client.config.put(f"key{next(keys)}", "x" * VALUE_BYTES, timeout=60.0)
 
 
 def kill_leader(group: LoadedGroup) -> None:

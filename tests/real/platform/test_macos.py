@@ -61,7 +61,7 @@ with coord.Node(data_dir=f"{path}/d", registry=None, options=coord.Options(wal_s
     written, waits = 0, False
     while not waits:
         try:
-            node.config.put(f"k{written % 50}", "x" * 2000, timeout=1)
+            node.config.put(f"k{written}", "x" * 2000, timeout=1)
             written += 1
         except (coord.Unavailable, coord.OutcomeUnknown):
             waits = True

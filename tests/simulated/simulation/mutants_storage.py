@@ -113,7 +113,7 @@ SYNCS_AND_NAMES = [
             '        self._files.unlink(f"{self._directory}/{last.name}")\n'
             "        self._files.sync_directory(self._directory)",
         ),
-        (WriteAheadLog, "start", "*([last.name] if last else [])", "*()"),
+        (WriteAheadLog, "start", "self._delete(last.name)", "pass"),
         profile=power_cuts,
     ),
     mutant(

@@ -316,7 +316,7 @@ _PLACES: list[tuple[str, Any, str, str]] = [
     ("the log goes on in a new segment", WriteAheadLog, "_roll", "self._files.close("),
     ("a lonely mark is synced before a new segment", WriteAheadLog, "_roll", "self._files.sync("),
     ("a segment is dropped", WriteAheadLog, "compact", "oldest = self._segments.pop(0)"),
-    ("a segment prepared in advance is too small", WriteAheadLog, "_preallocate", "self._files.close("),
+    ("a segment prepared in advance is too small", WriteAheadLog, "_discard_next", "self._files.close("),
     ("a full disk makes the log wait", DiskStorage, "_write_group", "group, waiting = group[:at]"),
     ("a full disk costs the reserve", Reserve, "release", "self.held = False"),
     ("a directory is formatted", directory, "open_directory", "assert 0 < found"),

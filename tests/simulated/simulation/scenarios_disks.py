@@ -190,7 +190,27 @@ def a_lost_snapshot_is_not_offered_for_ever(seed: int) -> None:
     _comes_back(sim, behind)
 
 
+def all_disks_are_full(seed: int) -> None:
+    """Every member compacts early, and the group keeps committing. Each member also restarts on its full disk."""
+    sim = GroupSimulation(seed, quiet(sync_time=0.002))
+    leader_of(sim)
+    for disk in sim.disks.values():
+        disk.capacity = disk.used()
+    for name in NAMES:
+        for _ in range(60):
+            before = sim.truth.committed
+            sim.write(leader_of(sim), 20)
+            let_pass(sim, 0.1)
+            until(sim, lambda before=before: sim.truth.committed >= before + 20, "the writes are committed")
+        assert sim.process(name).replica.counters.snapshots_taken > 2, "hardly any early snapshots"
+        sim.kill(name, power=name == "a")
+        sim.revive(name)
+        let_pass(sim, 5)
+        assert sim.process(name).replica.machine.applied_index == sim.truth.committed, "the member did not catch up"
+
+
 DISK_SCENARIOS = [
+    all_disks_are_full,
     a_rotten_snapshot_is_not_handed_on_for_ever,
     what_rots_at_one_member_comes_from_another,
     a_lost_snapshot_is_not_offered_for_ever,

@@ -69,8 +69,9 @@ class CrashRunner:
         *,
         part: int = 0,
         parts: int = 1,
+        workload: type[Workload] = Workload,
     ) -> None:
-        self.workload = Workload(seed, segment_bytes)
+        self.workload = workload(seed, segment_bytes)
         self.counts = Counts()
         #: Called with some of the disks, and what was found on each.
         self.on_sample: Callable[[CrashDisk, Found], None] = lambda disk, found: None
@@ -136,10 +137,11 @@ class CrashRunner:
         number, how = int.from_bytes(key[:4], "little"), self._thoroughness
         assert storage is not None
         self._stays(disk, found)
+        disk.capacity = None  # these writes are not paced by snapshots
         self._goes_on(disk, storage, found)
         if number % how.nested_every == 0:
             self._stop_inside_the_start(next(crash_subsets(untouched)), promises)
-        if promises.doubly_kept and number % how.rot_every == 0:
+        if self.workload.has_fallback and promises.doubly_kept and number % how.rot_every == 0:
             self._rot(next(crash_subsets(untouched)), promises)
         if number % how.sample_every == 0:
             self.on_sample(untouched, found)

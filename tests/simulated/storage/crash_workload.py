@@ -37,6 +37,9 @@ def mint_from(name: str) -> Callable[[], int]:
 class Workload:
     """Drives a storage, and tracks what it has acknowledged. The seed determines every step."""
 
+    #: Whether the older snapshot and the log can replace a corrupt newest snapshot.
+    has_fallback = True
+
     def __init__(self, seed: int, segment_bytes: int) -> None:
         self.rng = random.Random(seed)
         self.segment_bytes = segment_bytes
@@ -318,6 +321,46 @@ class Workload:
             if self._fuse == 0:
                 raise PowerCut
             self._fuse -= self._fuse > 0
+
+
+class FullDiskWorkload(Workload):
+    """A member with a small state, whose disk another program fills. Every write and every restart must succeed."""
+
+    has_fallback = False
+
+    def run(self, steps: int, after_each: Callable[[], None]) -> None:
+        self._open()
+        self.disk.capacity = self.disk.used()
+        # Fill the first segment almost completely, so that its copy needs the whole reserve.
+        self._put(Persist(self._seq, HardState(1), batches=[batch(1, 1, size=self.segment_bytes - 350)]))
+        after_each()
+        rare = [self.reopen_killed, self.truncate, self.reopen_cleanly, self.stop_in_the_middle, self.install]
+        for number in range(steps):
+            step = self.append if number % 3 else rare[number // 3 % len(rare)]
+            step()
+            self.taken[step.__name__] += 1
+            self.make_room()
+            after_each()
+
+    def make_room(self) -> None:
+        """Take the snapshot that the storage asks for, as a member does."""
+        (last, term), wanted = self._state.last, self._live.snapshot_wanted
+        if 0 < wanted <= last:
+            if last > self.promises.snapshot[0]:
+                self._save(last, term)
+            self._live.compact(self.promises.snapshot[0])
+            assert self._live.snapshot_wanted != wanted, "no segment was deleted"
+            self.taken["make_room"] += 1
+
+    def _batch(self, first: int, term: int) -> Batch:
+        return batch(first, term, size=self.rng.choice([20, 200]))
+
+    def _size_of(self, index: int) -> int:
+        return 30
+
+    def _put(self, *persists: Persist) -> None:
+        super()._put(*persists)
+        assert not self._live.full, "the log has stopped"
 
 
 #: The file operations whose effects a crash can undo.

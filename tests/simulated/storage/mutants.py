@@ -109,7 +109,7 @@ MUTANTS = (
         "start",
         (
             ("    self.commit()\n", ""),
-            (f"        {_SYNC_DIRECTORY}\n", f"        {_SYNC_DIRECTORY}\n    self.commit()\n"),
+            ("    self._reserve.allocate()\n", "    self.commit()\n    self._reserve.allocate()\n"),
         ),
     ),
     Mutant(
@@ -139,7 +139,7 @@ MUTANTS = (
         "the log is dropped up to the newest snapshot, not the older one",
         DiskStorage,
         "compact",
-        (("    index = min(index, self._snapshots.log_needed_after)\n", ""),),
+        (("index = min(index, self._snapshots.log_needed_after)", "pass"),),
     ),
     Mutant(
         "unfinished files are left behind",
@@ -215,11 +215,8 @@ MUTANTS = (
         "start",
         (
             (
-                "    self.commit()\n    for name in",
-                "    self._files.sync = lambda handle: None\n"
-                "    self.commit()\n"
-                "    del self._files.sync\n"
-                "    for name in",
+                "    self.commit()\n",
+                "    self._files.sync = lambda handle: None\n    self.commit()\n    del self._files.sync\n",
             ),
         ),
     ),

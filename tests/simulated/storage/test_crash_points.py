@@ -14,7 +14,7 @@ from coord._consensus.storage.files import OsFiles
 from coord.testing.memory_disk import MemoryDisk
 from simulated.storage.crash_model import Found, Lost, look
 from simulated.storage.crash_runner import Counts, CrashRunner, Thoroughness
-from simulated.storage.crash_workload import mint_from
+from simulated.storage.crash_workload import FullDiskWorkload, mint_from
 from simulated.storage.mutants import MUTANTS, Mutant, applied
 from support.storage_builders import PATH
 
@@ -64,6 +64,16 @@ def test_every_crash_point_recovers(
     assert min(counts.nested, counts.killed) > 1000, "hardly any crashes during recovery"
     assert counts.rotten > 5, "hardly any rotten snapshots"
     assert on_a_real_disk.compared > 5, "hardly anything was compared with a real disk"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(1, 21 if ALL else 2))
+def test_every_crash_point_on_a_full_disk_recovers_there(seed: int, capsys: pytest.CaptureFixture[str]) -> None:
+    runner = CrashRunner(seed, 4000, thoroughness(), workload=FullDiskWorkload)
+    counts = runner.run(15)
+    report(capsys, counts, f"seed {seed}, full disk")
+    assert runner.workload.taken["make_room"] >= 2, "hardly any early compactions"
+    assert min(counts.nested, counts.killed) > 100, "hardly any crashes during recovery"
 
 
 class RealDisk:

@@ -14,13 +14,13 @@ with coord.from_env().lock("ledger"):
     with open("export.pipe", "w") as pipe:
         pipe.write("ledger")
 """
-#: A full disk has no effect until the log has used its preallocated space.
+#: A full disk has no effect until the state has outgrown the log's preallocated space.
 _USE_LOG_SPACE = """import contextlib, coord
 
 with contextlib.suppress(coord.CoordError):
     here = coord.from_env()
-    for _ in range(300):
-        here.config["catalog"] = "x" * 30_000
+    for number in range(300):
+        here.config[f"catalog/{number}"] = "x" * 30_000
 """
 
 

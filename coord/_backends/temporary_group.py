@@ -14,7 +14,7 @@ from coord._coordinator.coordinator import Coordinator, backend_of, set_backend
 from coord._features.calls.caller import caller_of
 from coord._lifecycle.lifecycle import GroupChoice
 from coord._logs.logs import Log
-from coord._process import frameworks, suite_run
+from coord._process import frameworks, standard_runners, suite_run
 from coord._process.who_serves import Evidence
 from coord._settings import variables
 from coord.metrics.default_registry import Registry, Unset
@@ -23,6 +23,10 @@ _log = Log("coord.host")
 
 #: Entries in a deployment's directory. The main process has selected the real group; a process has logged the choice.
 _REAL, _LOGGED = "real", "logged"
+
+# At import, because a test may make its directory, or the run may start, before there is a handle.
+suite_run.join()
+standard_runners.watch()
 
 
 class TemporaryGroup(GroupChoice):
@@ -110,7 +114,7 @@ class TemporaryGroup(GroupChoice):
         """Leave the real group, which calls at import have reached before a script started its tests.
 
         A handle that serves or holds a lock belongs to a program that does real work around the tests, so it stays.
-        So does a handle that the program's other threads may use while it calls pytest.
+        So does a handle that the program's other threads may use while it calls a test runner.
         """
         if self._directory or self._is_final or variables.is_on("real_group"):
             return
@@ -119,15 +123,16 @@ class TemporaryGroup(GroupChoice):
         if not is_django and (thread := _other_thread()):
             _log.warning(
                 "%s: the tests use the real group, because the thread %r may be using it for real work. To give them "
-                "a temporary group, run pytest in a separate process.",
+                "a temporary group, run them in a separate process, as with `python -m unittest` or `pytest`.",
                 *(self._caller.name, thread),
             )
             self._is_real = True
             return
         if not self._is_real:
             return
-        loop = self._caller.loop_with_engine
-        if self._caller.serving.evidence is not Evidence.NONE or (loop is not None and loop.local.requests.held):
+        loop, serving = self._caller.loop_with_engine, self._caller.serving
+        serves = serving.evidence is not Evidence.NONE or (self._caller.declares_work and serving.wanted)
+        if serves or (loop is not None and loop.local.requests.held):
             return
         # Django's scripts have to load the apps before the tests. Any other program's watches are real work.
         has_state = self._caller.loses_state_at_stop()

@@ -83,8 +83,8 @@ def from_env(
     A process runs schedules, leader functions and shard functions only after `start()`, a `with` statement, `wait()` or
     a plugin from `coord.contrib`, or if COORD_SERVE=1 is set. A forked child does not inherit a `start()`.
 
-    Under pytest, unittest, nose2 and Django's test runner, the first use connects to a temporary group instead, unless
-    you call `start()` or set COORD_REAL_GROUP=1. See docs/guides/testing.md.
+    Under pytest, unittest, doctest, nose2 and Django's test runner, the first use connects to a temporary group
+    instead, unless you call `start()` or set COORD_REAL_GROUP=1. See docs/guides/testing.md.
 
     A restarted handle has a new session, without its holds, ephemeral keys, watches and party memberships. A candidate
     campaigns again if `volunteer()` was called before the first start, once its previous leader function has returned.

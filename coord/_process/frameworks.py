@@ -30,7 +30,13 @@ _DJANGO_COMMANDS = frozenset(
 _FLASK_COMMANDS = "shell", "routes"
 _PYTEST_PROGRAMS = ("pytest", "py.test", "_jb_pytest_runner.py", "run_pytest_script.py")
 #: Other programs that only run tests, each with a module that it imports before any code of the application.
-_TEST_RUNNERS = {"unittest": "unittest", "_jb_unittest_runner.py": "unittest", "nose2": "nose2", "nosetests": "nose"}
+_TEST_RUNNERS = {
+    "unittest": "unittest",
+    "_jb_unittest_runner.py": "unittest",
+    "nose2": "nose2",
+    "nosetests": "nose",
+    "doctest.py": "unittest",
+}
 _DJANGO_PROGRAMS = ("manage.py", "django-admin", "django")
 #: An application may have one of these names too, so such a process still serves once it handles a real request.
 _POSSIBLE_TEST_RUNNERS = ("trial", "green", "behave", "ward")
@@ -58,6 +64,8 @@ _first_program = _program()
 is_pytest = _first_program in _PYTEST_PROGRAMS or (
     "PYTEST_XDIST_WORKER" in os.environ and "xdist" in sys.modules and "execnet" in sys.modules
 )
+#: The main thread of a script is running tests with unittest or doctest. Set by `standard_runners`.
+is_standard_run = False
 #: Set by `coord worker`, which starts the work itself.
 is_dedicated_worker = False
 
@@ -82,7 +90,7 @@ def is_test_run() -> bool:
 
     This must never be true in production, where a server may import a test runner or have an argument named "test".
     """
-    if is_pytest or django_test_state() is not None:
+    if is_pytest or is_standard_run or django_test_state() is not None:
         return True
     if any(imported(_TEST_RUNNERS.get(name, "")) for name in (_first_program, _program())):
         return True

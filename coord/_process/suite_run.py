@@ -3,16 +3,18 @@
 The directory's path is derived from the authentication key of `multiprocessing`, which is random, and is passed on only
 to forked and spawned children. An environment variable would also reach a server that a test starts.
 
-A program may call pytest or Django's test runner between two phases of real work, so a run can end before its process.
+A program may call a test runner between two phases of real work, so a run can end before its process.
 """
 
 import atexit
 import hashlib
 import os
 import shutil
+import sys
 import tempfile
 import weakref
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -20,10 +22,17 @@ from coord._platform import forks
 from coord._platform.modules import imported
 from coord._process import frameworks
 
+#: Set during a script's run of unittest or doctest. A spawned child that inherits it looks for the run's directory, so
+#: the children that the script has started earlier keep the real group. No other program can find that directory.
+RUN_VARIABLE = "_COORD_TEST_RUN"
 #: The file in the run's directory that has pytest's `--basetemp`, for the children to read.
 _BASETEMP = "basetemp"
 #: By directory, the process that has to delete it.
 _owners: dict[str, int] = {}
+#: The run's directory, once this process has found or created it.
+_root = ""
+#: The names that `_entry` gives to the directories that this process has made with `tempfile` during the run.
+_made: set[str] = set()
 #: Has an item once the exit handlers are running, if a test run has ended.
 _is_exiting: list[None] = []
 #: A test may change the working directory later.
@@ -59,8 +68,15 @@ def _check_django(**arguments: Any) -> list[object]:
     return []
 
 
+def join() -> None:
+    """Start to record the directories of a test run that began before coord's import, if there is one."""
+    if frameworks.is_test_run() or (not is_main_process() and directory()):
+        _watch_tempfile()
+
+
 def begin() -> None:
     """Record that a test run has started. Blocks while handles leave the real group."""
+    _watch_tempfile()
     with suppress(OSError):  # a handle that needs the directory raises the error
         directory()  # now, because a test's child may be the only process that imports the application
         for follower in _followers.all():
@@ -76,9 +92,12 @@ def set_basetemp(path: str) -> None:
 
 def end() -> None:
     """Return the handles to the real group, unless this process exists only to run tests. Blocks while they stop."""
+    global _root
     if not frameworks.is_test_run():
         for follower in _followers.all():
             follower.leave_run()
+        _root = ""
+        _made.clear()
         _clean_up()
         atexit.register(_is_exiting.append, None)  # it precedes the exit handlers that the tests have registered
 
@@ -88,9 +107,20 @@ def directory(*, includes_exit: bool = False) -> str:
 
     includes_exit: count the exit handlers as part of a run that has ended. A script usually ends with its tests.
     """
+    global _root
+    root = _find_directory(includes_exit)
+    if root and root != _root:
+        _root = root
+        _publish(_made.copy())
+    return root
+
+
+def _find_directory(includes_exit: bool) -> str:
     if not (frameworks.is_test_run() or (includes_exit and _is_exiting)):
         # Django's runner leaves no sign in a child. Only a test run creates the directory.
-        may_join = not is_main_process() and (frameworks.is_under_test() or imported("django"))
+        may_join = not is_main_process() and (
+            RUN_VARIABLE in os.environ or frameworks.is_under_test() or imported("django")
+        )
         with suppress(OSError):  # there is no temporary directory
             if may_join and os.path.isdir(root := _path()):
                 return root
@@ -106,6 +136,34 @@ def directory(*, includes_exit: bool = False) -> str:
         _owners[root] = os.getpid()
         atexit.register(_clean_up)
     return root
+
+
+@cache
+def _watch_tempfile() -> None:
+    """Record the directories that `tempfile` makes during test runs. An audit hook cannot be removed again.
+
+    A name does not show when its directory was made, and many file systems do not record that either. Directories with
+    fixed names are left out on purpose: an application may create its real data directory when a test imports it.
+    """
+
+    def record(event: str, arguments: tuple[Any, ...]) -> None:
+        if event == "tempfile.mkdtemp" and (_root or frameworks.is_test_run()):
+            with suppress(OSError, ValueError):  # `mkdtemp` raises its own error for an invalid path
+                _made.add(entry := _entry(os.path.realpath(arguments[0])))
+                _publish({entry})
+
+    sys.addaudithook(record)
+
+
+def _publish(entries: set[str]) -> None:
+    """Show these entries of `_made` to the run's other processes."""
+    for entry in entries if _root else ():
+        with suppress(OSError):  # it exists, or the run has ended
+            os.mkdir(os.path.join(_root, entry))
+
+
+def _entry(real_path: str | bytes | Path) -> str:
+    return f"made-{digest(os.fsencode(real_path))}"
 
 
 def _watch_django() -> None:
@@ -156,7 +214,9 @@ def is_scratch(path: str, root: str) -> bool:
         for parent in place, *place.parents:
             if parent.parent.name.startswith("pytest-of-"):
                 return not _project.is_relative_to(parent)
-            if parent.name.startswith(tempfile.gettempprefix()) and parent.parent == Path(root).parent.resolve():
+            # The default prefix also identifies a directory that was made before coord's import.
+            has_prefix = parent.name.startswith(tempfile.gettempprefix())
+            if (has_prefix and parent.parent == Path(root).parent.resolve()) or Path(root, _entry(parent)).exists():
                 # A test of pytest may change into its own directory, as with Click's `isolated_filesystem`.
                 is_in_test = frameworks.is_pytest and "PYTEST_CURRENT_TEST" in os.environ
                 return not (_project.is_relative_to(parent) or (Path.cwd().is_relative_to(parent) and not is_in_test))

@@ -99,6 +99,14 @@ def serve_after(caller: Caller, importing: list[Any], seconds: float) -> None:
             return
         caller.lifecycle.reopen()  # before the delay, so that a `stop` during the delay is final
         sleep(seconds)
+        request()
+
+    def request() -> None:
+        if frameworks.is_standard_run:
+            # A server may be checking itself. A script that only runs tests ends during the second delay.
+            later = partial(delayed.call_later, max(seconds, forks.SETTLE_SECONDS), request)
+            delayed.call_later(0.0, later, not_while=lambda: frameworks.is_standard_run)
+            return
         if not has_requests() and _serves_once_loaded():
             caller.serving.request(Evidence.LOADED)
             caller.lifecycle.connect_soon()

@@ -1,6 +1,5 @@
 """A member with a small state keeps working, and restarts, on a disk that another program has filled."""
 
-from contextlib import suppress
 from dataclasses import replace
 
 import pytest
@@ -45,6 +44,15 @@ class Host:
             self.written += 1
             self.node.config.put("key", f"{self.written:0{VALUE_BYTES}}")
 
+    def outgrow_disk(self):
+        """Add keys until a write is refused."""
+        for number in range(200):
+            try:
+                self.node.config.put(f"large/{number}", bytes(VALUE_BYTES), timeout=2)
+            except coord.Unavailable, coord.OutcomeUnknown:
+                return
+        pytest.fail("every write was accepted")
+
     def check(self):
         assert int(self.node.config.get("key", linearizable=True).lstrip("0")) == self.written
 
@@ -57,6 +65,8 @@ def host(request):
 
 @pytest.mark.parametrize("host", [0.0, 0.5], ids=["fast snapshots", "slow snapshots"], indirect=True)
 def test_a_small_state_keeps_working(host, caplog):
+    for number in range(6):  # with the rewritten key, almost the size that the manual names
+        host.node.config.put(f"kept/{number}", bytes(VALUE_BYTES))
     host.fill_disk()
     host.rewrite(300)  # four times the size of the directory
     host.check()
@@ -77,11 +87,7 @@ def test_a_member_restarts_on_the_full_disk(host, is_killed, earlier):
 
 def test_a_state_that_does_not_fit_is_tried_once_and_refused(host):
     host.fill_disk()
-    for number in range(20):
-        host.node.config.put(f"first/{number}", bytes(VALUE_BYTES))
-    with pytest.raises((coord.Unavailable, coord.OutcomeUnknown)):
-        for number in range(200):
-            host.node.config.put(f"more/{number}", bytes(VALUE_BYTES), timeout=2)
+    host.outgrow_disk()
     host.group.run(30)
     assert host.replica.has_disk_fault
     assert host.replica.counters.snapshots_failed == 1
@@ -93,9 +99,7 @@ def test_a_state_that_does_not_fit_is_tried_once_and_refused(host):
 
 def test_a_failed_snapshot_does_not_affect_the_next_full_disk(host):
     host.fill_disk()
-    with suppress(coord.Unavailable, coord.OutcomeUnknown):
-        for number in range(200):
-            host.node.config.put(f"large/{number}", bytes(VALUE_BYTES), timeout=2)
+    host.outgrow_disk()
     host.disk.capacity = None
     host.rewrite(1)
     for key in [key for key in host.node.config if key.startswith("large/")]:

@@ -169,7 +169,8 @@ def from_env(
     The start raises ConfigurationError if this machine seems to be alone by accident, for example because
     COORD_ENDPOINTS is empty, misspelled or set after this call, or on a platform that scales containers. Tests only
     log a warning, and COORD_SINGLE_MACHINE=1 declares that one machine is intended. A service also does not create a
-    group in a container outside a volume, or at a relative path. See docs/reference/settings.md.
+    group at a relative path within its release, and a container's command needs a volume even for existing data. See
+    docs/reference/settings.md.
     """
     setting_warnings.log(setting_warnings.misspellings())
     options = options_or_default(options)

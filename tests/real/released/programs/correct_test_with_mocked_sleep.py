@@ -1,5 +1,6 @@
 """Mocks `time.sleep` around its own retry loop, and keeps the health checks from before the start."""
 
+import json
 import time
 from unittest import mock
 
@@ -7,10 +8,9 @@ import coord
 
 here = coord.from_env(data_dir="shared")
 health = here.health()
-print("alive before the start:", not health.why_not_alive())
 print("group:", here.status().group)
 with mock.patch("time.sleep") as sleep, here.lock("retries"):
     time.sleep(600)
 print("the mock has the application's call:", mock.call(600) in sleep.call_args_list)
-print("leads:", not health.why_not_raft_leader())
+print("backend:", json.loads(health.report())["backend"])
 print("exiting")

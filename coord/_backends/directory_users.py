@@ -2,7 +2,7 @@
 
 The processes of an earlier group, whose directory was deleted, may still hold locks. Each process that uses a directory
 therefore also keeps a lock file outside of it, which is named after the path and the member's incarnation. Clients have
-none, so their member's file covers them. A process whose variables replace the path keeps a lock file too.
+none, so their member's file covers them. A process whose variables replace the path keeps lock files too.
 Processes of other users and containers do not see these files.
 """
 
@@ -19,10 +19,13 @@ from coord._member.clients.connections import AttachedClient
 from coord._member.replica import Replica
 from coord._platform.clock import clock
 from coord._platform.interrupts import ignoring
+from coord._platform.temporary import user_id
 
 #: Seconds for which a member may still renew leases, until it notices that its directory is gone.
 _DETECTION_SECONDS = 1.0
 _REPLACED = "replaced-"
+#: systemd's PrivateTmp gives a unit its own /tmp and /var/tmp, but not its own copy of this directory.
+_SHARED_MEMORY = "/dev/shm"
 
 
 class DirectoryUser(process_locks.ProcessLock):
@@ -64,21 +67,55 @@ class Replacement(process_locks.ProcessLock):
 
     _consequence = "A process that lacks this one's COORD_* variables may create a second group."
 
+    def __init__(self, directory: str, prefix: str, source: str) -> None:
+        """Create the lock file. `source` names the variable that replaces the path. A failure is only logged."""
+        super().__init__(f"{prefix}{os.urandom(8).hex()}", f"{os.getpid()} {source}", directory)
+
+    def is_removed(self) -> bool:
+        return self._descriptor >= 0 and not os.path.lexists(self.path)
+
+
+class Replacements:
+    """Keeps a `Replacement` of the real path `path` in each place where `find_replacement` searches."""
+
     def __init__(self, path: str, source: str) -> None:
-        """Create the lock file. `source` names the variable that replaces the real path `path`. A failure is logged."""
-        name = f"{_REPLACED}{_prefix(path)}{os.urandom(8).hex()}"
-        super().__init__(name, f"{os.getpid()} {source}", process_locks.fixed_directory())
+        self._source = source
+        self._locks = {place: Replacement(*place, source) for place in _replacement_places(path)}
+
+    def keep(self) -> None:
+        """Call this periodically. When a user logs out, systemd's RemoveIPC deletes that user's files in /dev/shm."""
+        for place, lock in self._locks.items():
+            if lock.is_removed():
+                lock.close()
+                self._locks[place] = Replacement(*place, self._source)
+            else:
+                lock.touch()
+
+    def release(self) -> None:
+        for lock in self._locks.values():
+            lock.release()
 
 
 def find_replacement(path: str) -> tuple[int, str] | None:
     """Return the ID of another running process that replaces the real path `path`, and the name of its variable."""
-    directory = process_locks.fixed_directory()
-    for name in process_locks.names(f"{_REPLACED}{_prefix(path)}", directory):
-        if (record := process_locks.read(name, directory)) and record.is_held:
-            pid, _, source = record.content.partition(" ")
-            if pid.isdecimal() and int(pid) != os.getpid():
-                return int(pid), source
+    for directory, prefix in _replacement_places(path):
+        for name in process_locks.names(prefix, directory):
+            if (record := process_locks.read(name, directory)) and record.is_held:
+                pid, _, source = record.content.partition(" ")
+                if pid.isdecimal() and int(pid) != os.getpid():
+                    return int(pid), source
     return None
+
+
+def _replacement_places(path: str) -> list[tuple[str, str]]:
+    """Return each directory that two processes may share, with the prefix of the files there that concern `path`."""
+    places = [(process_locks.fixed_directory(), f"{_REPLACED}{_prefix(path)}")]
+    if os.path.isdir(_SHARED_MEMORY):
+        # Containers may share /dev/shm, as with `--ipc=host`, and one path then names a different directory in each.
+        root = os.stat("/")
+        prefix = _prefix(f"{root.st_dev} {root.st_ino} {path}")
+        places.append((f"{_SHARED_MEMORY}/coord-users-{user_id()}", f"{_REPLACED}{prefix}"))
+    return places
 
 
 class ClientMarker:

@@ -1,6 +1,6 @@
 """Refuses to start a group of one machine if the application was probably meant to share another group.
 
-It also refuses to create a group that a service's next deployment would lose.
+It also refuses a group that a service's next deployment would lose.
 
 The checks belong to the start of a coordinator. An import must succeed, because builds and tools also import the
 application, and so must a takeover of the member, because the workers are already running by then.
@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 
 import coord.peer_list as peer_list
-from coord._backends.directory_users import Replacement, find_replacement
+from coord._backends.directory_users import Replacements, find_replacement
 from coord._backends.member_config import ALONE, MemberConfig
 from coord._client.loop import Loop
 from coord._client.remote.engine import Remote
@@ -23,6 +23,7 @@ from coord._logs.warn_once import WarnOnce
 from coord._member.replica import member_of
 from coord._platform import containers
 from coord._platform.frames import calling_module
+from coord._platform.temporary import is_from_tempfile
 from coord._process import frameworks, service
 from coord._settings import setting_warnings, variables
 from coord._settings.paths import expand_path
@@ -44,6 +45,8 @@ class SecondGroupGuard(StartGuard):
         self._config = config
         #: The data directory as it was configured, and as the backend uses it.
         self._path, self._directory = path, directory
+        #: The working directory in which the backend has resolved a relative path, or will resolve it at the start.
+        self._base = os.getcwd() if os.path.isabs(directory) and not os.path.isabs(path) else os.curdir
         #: The file of the module that has created the coordinator, or "" if there is none.
         self.module = calling_module()
         #: Functions that find the settings which were meant to lead to other machines. The first start calls them.
@@ -73,12 +76,15 @@ class SecondGroupGuard(StartGuard):
             if not (self.reads_variables and variables.text("data_dir")):
                 refuse_replaced(self._directory)
             self._refuse_transient_directory()
+        elif not self._awaits_members:
+            self._refuse_transient_data()
         if not self._awaits_members:
             self._warn()
 
     def before_use(self, loop: Loop) -> None:
         if self._awaits_members and _count_members(loop) == 1:
             self._check_alone()
+            self._refuse_transient_data()
             self._warn()
         # A variable that is set from now on must not fail a restart or a forked child.
         self.finders, self.is_fallback = [], False
@@ -86,7 +92,7 @@ class SecondGroupGuard(StartGuard):
     def _check_alone(self) -> None:
         refuse_mistakes([mistake for find in self.finders for mistake in find()])
         platform = "" if variables.is_single_machine() else containers.scaling_platform()
-        if platform and not _is_exempt():
+        if platform and not (_is_exempt() or frameworks.is_interactive()):
             raise ConfigurationError(
                 f"Cannot start a group of one machine on {platform}. Each replica would have its own locks and leader "
                 f"and run every job, even with a volume, and a deployment may briefly run two replicas. {_REPLICAS} If "
@@ -99,19 +105,19 @@ class SecondGroupGuard(StartGuard):
 
     def _refuse_transient_directory(self) -> None:
         """Refuse to create a service's group in a directory that its next deployment would not find."""
-        container, directory = containers.detected(), os.path.realpath(self._directory)
-        if container and (variables.is_single_machine() or containers.is_on_volume(directory)):
+        directory = os.path.realpath(self._directory)
+        if not (evidence := self._evidence_of_service(directory)):
             return
-        if not (evidence := service.evidence()) or _is_exempt():
-            return
-        setting = "COORD_DATA_DIR" if self.reads_variables else "data_dir"
+        setting = self._setting
         remedy = f"Set {setting} to an absolute path outside the release's directory, such as /var/lib/APP/coord."
-        if containers.ephemeral_platform(directory):
+        if container := containers.ephemeral_platform(directory):
             cause = f"that directory is not on a volume of this {container} container"
             remedy = (
                 f"Mount a volume, and set {setting} to a directory on it. {_REPLICAS} If the data may be lost, and "
                 "only one container ever runs at a time, set COORD_SINGLE_MACHINE=1."
             )
+        elif self._is_linked_outside_release(directory):
+            return
         elif self.is_django_default:
             cause = "Django's default data directory belongs to one release of the project"
         elif not os.path.isabs(self._path):
@@ -123,6 +129,52 @@ class SecondGroupGuard(StartGuard):
             "its own locks, and without the config map and the job records. This process counts as a service because "
             f"{evidence}. {remedy}"
         )
+
+    def _refuse_transient_data(self) -> None:
+        """Refuse to open the existing data of a container's command outside a volume."""
+        directory = os.path.realpath(self._directory)
+        if not (service.is_container_command() and self._evidence_of_service(directory)):
+            return
+        if container := containers.ephemeral_platform(directory):
+            raise ConfigurationError(
+                f"Cannot open a service's group in {directory!r}, because that directory is not on a volume of this "
+                f"{container} container. Each container would have its own locks, and the next one would lose every "
+                "change to the config map and the job records. This process counts as a service because it belongs to "
+                f"the container's main command. Mount a volume, and set {self._setting} to a directory on it. To keep "
+                "the existing data, stop the container and copy the directory to the volume before you remove the "
+                "container, for example with `docker cp --archive`. If `COPY . .` has put a developer's data into the "
+                "image, add the directory to .dockerignore instead. If only one container ever runs at a time, "
+                "COORD_SINGLE_MACHINE=1 opens the data where it is."
+            )
+
+    @property
+    def _setting(self) -> str:
+        return "COORD_DATA_DIR" if self.reads_variables else "data_dir"
+
+    def _evidence_of_service(self, directory: str) -> str:
+        """Return why this process is a service, or "" if it is not one, or if it or `directory` is exempt."""
+        if containers.detected() and (variables.is_single_machine() or containers.is_on_volume(directory)):
+            return ""
+        if not (evidence := service.evidence()) or _is_exempt() or self._is_throwaway(directory):
+            return ""
+        # A container may give its command a terminal at which no user sits.
+        return "" if frameworks.is_interactive() and not service.is_container_command() else evidence
+
+    def _is_throwaway(self, directory: str) -> bool:
+        """Return whether an absolute path leads into a directory from `tempfile` that does not hold the project."""
+        if self.is_django_default or not os.path.isabs(self._path):
+            return False
+        project = Path(os.path.realpath(self.module)).parents if self.module else ()
+        return any(
+            is_from_tempfile(part) for part in (Path(directory), *Path(directory).parents) if part not in project
+        )
+
+    def _is_linked_outside_release(self, directory: str) -> bool:
+        """Return whether a symbolic link leads a relative path, or Django's default, out of the release's directory."""
+        base, path = os.path.split(self._path) if self.is_django_default else (self._base, self._path)
+        release = os.path.realpath(base)
+        is_linked = directory != os.path.normpath(os.path.join(release, path))
+        return is_linked and not Path(directory).is_relative_to(release)
 
     def _refuse_other_directory(self) -> None:
         if not self.module or os.path.isabs(self._path) or frameworks.is_under_test():
@@ -183,9 +235,9 @@ def refuse_shell_syntax(group: str, path: str) -> None:
 def announce_replaced(directory: str, source: str, loop: Loop) -> None:
     """Until the loop ends, keep other processes from creating a group in `directory`, which `source` has replaced."""
     if not frameworks.is_under_test():
-        lock = Replacement(directory, source)
-        loop.periodic_tasks.append(lock.touch)
-        loop.at_end.append(lock.release)
+        locks = Replacements(directory, source)
+        loop.periodic_tasks.append(locks.keep)
+        loop.at_end.append(locks.release)
 
 
 def refuse_replaced(directory: str) -> None:
@@ -231,7 +283,7 @@ def _count_members(loop: Loop) -> int:
 
 
 def _is_exempt() -> bool:
-    """Return whether this process belongs to a test, to CI or to a user at a terminal, whose group may be transient."""
+    """Return whether this process belongs to a test, to CI or to a notebook, whose group may be transient."""
     # Deployments set CI=false for the sake of JavaScript build tools.
     is_ci = variables.BOOLEANS.get(os.environ.get("CI", "").lower() or "false", True)
-    return is_ci or frameworks.is_under_test() or frameworks.is_interactive()
+    return is_ci or frameworks.is_under_test() or frameworks.is_notebook()

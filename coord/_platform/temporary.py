@@ -1,11 +1,20 @@
-"""Finds temporary directories with predictable names, which the processes of one user share."""
+"""Finds temporary directories with predictable names, which the processes of one user share.
+
+Also recognizes the directories of `tempfile`.
+"""
 
 import os
+import re
 import stat
 import sys
+from pathlib import Path
 
 from coord._platform import files
 from coord._platform.interrupts import ignoring
+from coord._platform.modules import imported
+
+#: The random part of a name from `tempfile`.
+_RANDOM = "[a-z0-9_]{8}"
 
 if sys.platform == "win32":
     from coord._platform.windows_acl import current_user
@@ -54,3 +63,16 @@ def own_directory(path: str, *, create: bool = False) -> str:
 def temporary_root() -> str:
     # `tempfile.gettempdir` falls back to the project's directory, and takes a lock that a fork could inherit.
     return os.environ.get("TMPDIR") or _default_root()
+
+
+def is_from_tempfile(directory: Path) -> bool:
+    """Return whether the real path `directory` has the name and the permissions that `tempfile.mkdtemp` gives.
+
+    Many ordinary names look like a random one with a prefix, so those count only within the temporary directory.
+    """
+    root = os.fsdecode(getattr(imported("tempfile"), "tempdir", None) or temporary_root())
+    is_temporary = directory.parent.is_relative_to(os.path.realpath(root))
+    with ignoring(OSError):
+        if re.fullmatch(f".*{_RANDOM}.*" if is_temporary else f"tmp{_RANDOM}", directory.name):
+            return directory.stat().st_mode & 0o777 == 0o700
+    return False

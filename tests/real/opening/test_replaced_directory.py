@@ -1,9 +1,15 @@
 """While a process's variables replace a relative data directory, no other process creates a group there."""
 
+import os
+import sys
+from pathlib import Path
+
 import pytest
 
 import coord
-from coord._backends.directory_users import find_replacement
+from coord._backends.directory_users import _replacement_places, find_replacement
+from support.namespaces import why_no_namespaces
+from support.waiting import until
 
 REFUSAL = "replaces that data directory through"
 SERVICE = """
@@ -17,6 +23,13 @@ for line in sys.stdin:
 SCRIPT = 'import coord; coord.from_env(data_dir="shared").start(60).stop()'
 DJANGO = "import django; django.setup(); from coord.contrib.django import here; here.start(60); print(flush=True)"
 
+#: Like systemd's PrivateTmp, but only for coord's directory, because the tests themselves are in /tmp.
+PRIVATE_TMP = """
+mkdir -p -m 700 /tmp/coord-users-0
+mount -t tmpfs -o mode=700 none /tmp/coord-users-0
+exec "$@"
+"""
+
 
 @pytest.fixture
 def host(harness):
@@ -29,8 +42,8 @@ def start_service(host, **variables):
     return service
 
 
-def check_refused(host, service, source, *arguments):
-    program = host.start(*(arguments or ("-c", SCRIPT)))
+def check_refused(host, service, source, *arguments, prefix=()):
+    program = host.start(*(arguments or ("-c", SCRIPT)), prefix=prefix)
     program.wait(None)
     assert program.exit_code and f"process {service.pid} {REFUSAL} {source}" in program.errors
     assert not (host.directory / "shared").exists()
@@ -47,6 +60,32 @@ def check_refused(host, service, source, *arguments):
 )
 def test_a_process_without_the_variable_is_refused(host, arguments):
     check_refused(host, start_service(host), "COORD_DATA_DIR", *arguments)
+
+
+@pytest.mark.parametrize("hidden", ["service", "script", "shared memory"])
+def test_a_private_directory_does_not_hide_the_service(host, hidden):
+    if reason := why_no_namespaces():
+        pytest.skip(reason)
+    script = 'mount -t tmpfs -o ro none /dev/shm; exec "$@"' if hidden == "shared memory" else PRIVATE_TMP
+    private = ("unshare", "--mount", "sh", "-ec", script, "sh")
+    service = start_service(host, COORD_DATA_DIR=host.data_dir, prefix=() if hidden == "script" else private)
+    check_refused(host, service, "COORD_DATA_DIR", prefix=private if hidden == "script" else ())
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="platform: Windows cannot remove an open file")
+def test_removed_lock_files_come_back_and_a_stop_removes_them(host):
+    path = os.path.realpath(host.directory / "shared")
+
+    def files():
+        return [file for directory, prefix in _replacement_places(path) for file in Path(directory).glob(f"{prefix}*")]
+
+    service = start_service(host)
+    removed = files()
+    for file in removed:
+        file.unlink()
+    until(lambda: len(files()) == len(removed) and find_replacement(path), "new lock files")
+    service.ask("here.stop(60)")
+    assert not files()
 
 
 def test_a_server_replaces_the_directory_too(host):

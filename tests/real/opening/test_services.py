@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from coord._platform import containers
-from support.namespaces import why_no_namespaces
+from support.namespaces import why_no_namespaces, why_not_installed
 from support.pages import PAGES, ROOT, blocks, inline, read
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="platform: systemd and containers need Linux")
@@ -15,6 +15,7 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="platform: syste
 #: The variables of a process that no test has started.
 PRODUCTION = dict.fromkeys(("PYTEST_CURRENT_TEST", "CI", "COORD_SINGLE_MACHINE", *containers._PLATFORMS), "")
 REFUSAL = "Cannot create a service's group"
+DATA_REFUSAL = "Cannot open a service's group"
 WARNING = "every job runs once per replica"
 #: The tests themselves may run in a container.
 NO_CONTAINER = "import coord._platform.containers; coord._platform.containers._MARKERS = {}"
@@ -43,8 +44,33 @@ mkdir -p -m 700 "$0/app" "$0/state" "$0/proc" "$0/tmp/coord-users-0"
 mount -t proc proc "$0/proc"
 mount -t tmpfs -o mode=700 none "$0/tmp/coord-users-0"  # the containers of other tests use the same paths
 if [ "$MOUNT" ]; then mount --bind "$VOLUME" "$0$MOUNT"; fi
-exec setsid chroot "$0" sh -c 'cd /app && exec "$@"' sh "$@"
+exec setsid $CTTY chroot "$0" sh -c 'cd /app && exec "$@"' sh "$@"
 """
+#: Like `docker run --tty`, runs a command in a new session with a terminal. The keys in TYPED wait there.
+WITH_TERMINAL = """
+import os, pty, subprocess, sys
+keyboard, terminal = pty.openpty()
+os.write(keyboard, os.environ.get("TYPED", "").encode())
+sys.exit(subprocess.call(sys.argv[1:], stdin=terminal))
+"""
+#: Prints the outcome of a start, for inits and shells that do not pass on an exit code.
+REPORT = """
+import coord
+try:
+    coord.from_env(data_dir="shared").start(60).stop()
+    print("started", flush=True)
+except coord.ConfigurationError as error:
+    print(error, flush=True)
+"""
+#: Runs the rest of the command as the only service of a supervisor.
+SUPERVISE = """
+mkdir -p services/app
+printf '#!/bin/sh\\ncd /app\\nexec "$PYTHON" -c "$CODE"' > services/app/run
+chmod +x services/app/run
+PYTHON=$1 CODE=$3 exec $0 services
+"""
+#: Runs the rest of the command twice. The first run creates the data, as a developer does before `COPY . .`.
+WITH_DATA = ("sh", "-ec", 'COORD_SINGLE_MACHINE=1 "$@"; exec "$@"', "sh")
 DJANGO = """
 import django, os
 os.environ["DJANGO_SETTINGS_MODULE"] = "settings"
@@ -78,18 +104,26 @@ def docker(host):
     root.mkdir()
     volume.mkdir()
 
-    def start(code, mount="", prefix=(), **variables):
+    def start(code, mount="", prefix=(), tty=False, **variables):
         if mount and containers._mount_of(str(volume)).kind in containers._EPHEMERAL_TYPES:
             pytest.skip("platform: /tmp is not on a disk, so it cannot provide a volume")
         container = ("unshare", "--mount", "--pid", "--fork", "--kill-child", "sh", "-ec", DOCKER, str(root), *prefix)
-        return host.start("-c", code, prefix=container, MOUNT=mount, VOLUME=volume, **variables)
+        if tty:
+            container = (sys.executable, "-c", WITH_TERMINAL, *container)
+        variables |= {"MOUNT": mount, "VOLUME": volume, "CTTY": "--ctty" if tty else ""}
+        return host.start("-c", code, prefix=container, **variables)
 
     return start
 
 
-def refusal(program):
+def require(program):
+    if reason := why_not_installed(program):
+        pytest.skip(reason)
+
+
+def refusal(program, failure=REFUSAL):
     program.wait(1)
-    assert REFUSAL in program.errors and WARNING not in program.errors
+    assert failure in program.errors and WARNING not in program.errors
     return program.errors.splitlines()[-1]
 
 
@@ -121,19 +155,131 @@ def test_a_container_may_declare_one_machine(docker):
     assert WARNING not in program.errors
 
 
-@pytest.mark.parametrize("kind", ["docker exec", "terminal", "CI", "test"])
+@pytest.mark.parametrize("kind", ["docker exec", "prompt", "CI", "test"])
 def test_a_containers_other_processes_only_warn(docker, kind):
     options = {"docker exec": {"prefix": DETACHED}, "CI": {"CI": "true"}, "test": {"PYTEST_CURRENT_TEST": "test"}}
-    program = docker(f"{TERMINAL}; {START}" if kind == "terminal" else START, **options.get(kind, {}))
+    if kind == "prompt":
+        program = docker("", prefix=("sh", "-c", 'exec "$1" -q', "sh"), tty=True, TYPED=f"{START}; exit()\n")
+    else:
+        program = docker(START, **options[kind])
     program.wait()
     assert program.errors.count(WARNING) == 1
 
 
-def test_existing_data_outside_a_volume_only_warns(docker):
-    twice = ("sh", "-ec", 'COORD_SINGLE_MACHINE=1 "$@"; exec "$@"', "sh")
-    program = docker(COUNT, prefix=twice)
-    assert program.wait() == "1\n2\n"
-    assert program.errors.count(WARNING) == 1
+@pytest.mark.parametrize("prefix", [(), ("dumb-init", *CHILD)], ids=["alone", "worker under dumb-init"])
+def test_a_terminal_does_not_exempt_a_containers_command(docker, prefix):
+    if prefix:
+        require("dumb-init")
+    assert "main command" in refusal(docker(START, prefix=prefix, tty=True))
+
+
+@pytest.mark.parametrize("supervisor", ["s6-svscan", "runsvdir -P"])
+def test_a_supervised_service_needs_a_volume(docker, supervisor):
+    require(supervisor.split()[0])
+    assert (
+        REFUSAL in docker(f"{REPORT}import signal; signal.pause()", prefix=("sh", "-ec", SUPERVISE, supervisor)).read()
+    )
+
+
+def test_under_an_init_other_sessions_start(docker):
+    """The first program has an init of its own, as in `docker exec NAME dumb-init ...`. The init adopts the second."""
+    require("dumb-init")
+    script = 'setsid --fork --wait dumb-init "$@"; setsid --fork "$@" | cat'
+    assert docker(REPORT, prefix=("dumb-init", "sh", "-c", script, "sh")).wait() == "started\n" * 2
+
+
+@pytest.mark.parametrize("shell", ["sh", "dumb-init bash --norc +o history"])
+def test_commands_that_are_typed_in_the_containers_shell_start(docker, shell):
+    require(shell.split()[0])
+    typed = '"$@"\n"$@" < /dev/null\necho $("$@")\nexit\n'
+    assert docker(REPORT, prefix=(*shell.split(), "-is"), tty=True, TYPED=typed).wait() == "started\n" * 3
+
+
+@pytest.mark.parametrize("variables", [{}, {"COORD_BIND": "ipc:///app/member", "COORD_NAME": "a"}], ids=["", "bind"])
+def test_a_containers_command_refuses_existing_data_outside_a_volume(docker, variables):
+    program = docker(COUNT, prefix=WITH_DATA, **variables)
+    error = refusal(program, DATA_REFUSAL)
+    assert re.search("not on a volume.*To keep the existing data.*COORD_SINGLE_MACHINE=1 opens the data where", error)
+    assert program.output == "1\n"
+
+
+def test_existing_data_opens_on_one_machine_and_for_docker_exec(docker):
+    """Django's DEBUG makes a service of every process in the project, and so also of the one under `docker exec`."""
+    pytest.importorskip("django")
+    script = 'for _ in 1 2; do COORD_SINGLE_MACHINE=1 "$@"; done; setsid --fork --wait "$@"'
+    code = f"from django.conf import settings; settings.configure(DEBUG=False)\n{COUNT}"
+    assert docker(code, prefix=("sh", "-ec", script, "sh")).wait() == "1\n2\n3\n"
+
+
+@pytest.mark.parametrize("mode", ["thread", "process"])
+def test_a_takeover_in_a_container_is_not_refused(docker, mode):
+    code = f"""
+import coord, os
+first, second = (coord.open(data_dir="shared", mode={mode!r}, registry=None) for _ in range(2))
+del os.environ["COORD_SINGLE_MACHINE"]
+first.stop()
+second.config.put("key", 1, timeout=60)
+"""
+    docker(code, COORD_SINGLE_MACHINE=1).wait()
+
+
+def test_a_throwaway_group_passes_in_a_container_and_a_fixed_path_does_not(docker):
+    code = """
+import coord, os, tempfile
+os.mkdir("/state/tmp-coord", 0o700)
+os.mkdir("/state/tmpdatabase")
+os.mkdir("/app/application", 0o700)
+made = [tempfile.mkdtemp(), tempfile.mkdtemp(prefix="demo-") + "/data", tempfile.mkdtemp(dir="/app")]
+for path in (*made, made[0], "/state/tmp12345678", "/state/tmp-coord", "/state/tmpdatabase", "/app/application"):
+    try:
+        coord.open(data_dir=path, registry=None).stop()
+        print("started")
+    except coord.ConfigurationError:
+        print("refused")
+"""
+    assert docker(code, TMPDIR="/state").wait().split() == ["started"] * 4 + ["refused"] * 4
+
+
+def test_containers_that_share_their_shared_memory_do_not_share_a_path(docker):
+    """As with `--ipc=host`, both containers have this machine's /dev/shm."""
+    first = docker(
+        f"{START.removesuffix('.stop()')}; print(flush=True); input()", mount="/state", COORD_DATA_DIR="/state"
+    )
+    first.read()
+    docker(START, COORD_SINGLE_MACHINE=1).wait()
+
+
+def test_a_link_does_not_replace_a_volume(docker):
+    assert "not on a volume" in refusal(docker(f"import os; os.symlink('/state', 'shared'); {START}"))
+
+
+def test_a_unit_may_link_a_relative_path_out_of_its_release(host, run):
+    (host.directory / "state").mkdir()
+    for number in (1, 2):
+        release = host.directory / "releases" / str(number)
+        release.mkdir(parents=True)
+        (release / "var").symlink_to(host.directory / "state")
+        code = f"import os; os.chdir({str(release)!r})\n{COUNT.replace('shared', 'var/coord')}"
+        assert run(code, prefix=UNIT).wait() == f"{number}\n"
+
+
+@pytest.mark.parametrize("path", ["linked", "../shared"])
+def test_a_link_within_the_release_or_a_parent_without_a_link_is_refused(host, run, path):
+    (host.directory / "release/var").mkdir(parents=True)
+    (host.directory / "release/linked").symlink_to("var")
+    code = f"import os; os.chdir('release'); {START.replace('shared', path)}"
+    assert "is relative" in refusal(run(code, prefix=UNIT))
+
+
+def test_django_may_link_its_default_directory_but_a_linked_release_does_not_count(host, run):
+    for name in ("release", "state"):
+        (host.directory / name).mkdir()
+    (host.directory / "current").symlink_to("release")
+    write_settings(host, "DEBUG = False\nBASE_DIR += '/current'")
+    assert "Django's default data directory" in refusal(run(DJANGO))
+    (host.directory / "release/coord-data").symlink_to(host.directory / "state")
+    run(DJANGO).wait()
+    assert any((host.directory / "state").iterdir())
 
 
 @pytest.mark.parametrize(

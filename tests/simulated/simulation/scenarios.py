@@ -21,6 +21,9 @@ from coord._consensus.raft.messages import (
     HeartbeatResponse,
     Message,
     Persist,
+    ReadOk,
+    ReadRequest,
+    ReadResponse,
     Send,
     TimeoutNow,
     VoteRequest,
@@ -351,6 +354,30 @@ def a_question_gets_lost(seed: int) -> None:
     assert answers == [None], "a read is never answered"
 
 
+def a_read_response_outlives_its_process(seed: int) -> None:
+    """A follower restarts, and then receives the response to its previous process's read request (pitfall 31)."""
+    rng = random.Random(seed)
+
+    def start_and_read() -> tuple[Core, int]:
+        core = Core("c", 3, RaftSettings(), rng, InitialState(membership_of(NAMES)), 0.0)
+        core.step(1.0, "a", 1, Append(1, 0, 0, 0, 1, [batch(1, 1)]))
+        for persist in persists(core.take()):
+            core.persisted(1.0, persist.seq)
+        core.read(1.0, 1)
+        sent = [command.message for command in core.take() if isinstance(command, Send)]
+        (request,) = (message for message in sent if isinstance(message, ReadRequest))
+        return core, request.number
+
+    def confirms(core: Core, number: int) -> bool:
+        core.step(1.1, "a", 1, ReadResponse(1, number, 1))
+        return any(isinstance(command, ReadOk) for command in core.take())
+
+    _, earlier = start_and_read()
+    core, own = start_and_read()
+    assert not confirms(core, earlier), "a read is confirmed by a response that is older than the read"
+    assert confirms(core, own), "a read is never answered"
+
+
 def the_membership_changes_one_step_at_a_time(seed: int) -> None:
     """A leader learns the incarnations of two members, one after the other.
 
@@ -502,6 +529,7 @@ SCENARIOS = [
     late_word_when_the_lease_is_back,
     a_leader_whose_disk_hangs,
     a_question_gets_lost,
+    a_read_response_outlives_its_process,
     the_membership_changes_one_step_at_a_time,
     refusals_do_not_multiply,
 ]

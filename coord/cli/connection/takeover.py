@@ -109,7 +109,7 @@ def await_catch_up(client: ControlClient, timeout: float | None) -> None:
         client.call("get", seconds, key="coord", linearizable=True)
 
 
-def connect_to_application(path: str, timeout: float | None) -> MemberConnection | None:
+def connect_to_application(path: str, timeout: float | None) -> ControlClient | None:
     """Connect to the member in `path`. Return None if it is stopped, or if another command runs it.
 
     Such a member ends with its command, and no worker would take over. Raises Unreachable if a process of the
@@ -122,7 +122,8 @@ def connect_to_application(path: str, timeout: float | None) -> MemberConnection
             with suppress(OSError):
                 if is_standby(path):
                     return None
-            client.call("settings", _TAKEOVER_SECONDS if timeout is None else timeout)  # it may just have ended
+            # The connection may be to a command's member that has ended just before that check.
+            client.call("settings", _TAKEOVER_SECONDS if timeout is None else timeout)
             on_error.pop_all()
             return client
     except Unreachable:

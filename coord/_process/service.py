@@ -6,12 +6,8 @@ An init in a container may start another session for the command.
 """
 
 import os
-import signal
-import sys
-from typing import NamedTuple
 
-from coord._platform import containers
-from coord._platform.files import read_bytes
+from coord._platform import containers, process_tree
 from coord._platform.interrupts import ignoring
 from coord._platform.modules import imported
 from coord._platform.platforms import session_id
@@ -20,14 +16,6 @@ from coord._platform.platforms import session_id
 _INITS = (b"dumb-init", b"tini", b"docker-init", b"podman-init", b"catatonit", b"s6-svscan", b"s6-supervise", b"runit")
 #: The processes through which s6 and runit run each of their services.
 _SUPERVISORS = (b"s6-supervise", b"runsv")
-
-
-class _Process(NamedTuple):
-    name: bytes
-    parent: int
-    session: int
-    #: POSIX requires a shell with job control to ignore SIGTSTP. A shell that runs a script does not.
-    is_interactive_shell: bool
 
 
 def evidence() -> str:
@@ -67,29 +55,18 @@ def _is_typed(session: int) -> bool:
     """Return whether an interactive shell leads this process's session, or is one of its ancestors."""
     pid = os.getppid()
     while pid:
-        process = _read(pid)
+        process = process_tree.read(pid)
         if process.is_interactive_shell:
             return True
         pid = process.parent
-    return session != os.getpid() and _read(session).is_interactive_shell
+    return session != os.getpid() and process_tree.read(session).is_interactive_shell
 
 
 def _session_of_init(session: int) -> int:
     """Return the session of the init that has started `session`, or 0 if no init has started it."""
-    leader = _read(session)
-    parent = _read(leader.parent)
+    leader = process_tree.read(session)
+    parent = process_tree.read(leader.parent)
     if leader.name in _SUPERVISORS:
         return parent.session
-    if not parent.name.startswith(_INITS):
-        return 0
-    children = read_bytes(f"/proc/{leader.parent}/task/{leader.parent}/children").split()
-    return parent.session if children and int(children[0]) == session else 0
-
-
-def _read(pid: int) -> _Process:
-    if sys.platform == "win32":
-        raise FileNotFoundError("Windows has no /proc")
-    head, _, tail = read_bytes(f"/proc/{pid}/stat").rpartition(b")")
-    fields = tail.split()
-    parent, session, terminal, ignored = (int(fields[index]) for index in (1, 3, 4, 30))
-    return _Process(head.partition(b"(")[2], parent, session, bool(terminal and ignored >> (signal.SIGTSTP - 1) & 1))
+    is_command = parent.name.startswith(_INITS) and process_tree.first_child(leader.parent) == session
+    return parent.session if is_command else 0

@@ -4,8 +4,11 @@ A full disk is not fatal. The member gives up leadership, keeps serving reads an
 once space is available.
 """
 
+import shutil
 from collections.abc import Callable
+from contextlib import suppress
 
+from coord._consensus.storage.disk import DiskStorage
 from coord._consensus.storage.wal import is_full
 from coord._logs.logs import Log
 from coord._member.state import ReplicaState
@@ -19,6 +22,13 @@ _DISK_FULL = (
     "a majority. {} The member then resumes."
 )
 _WRITABLE = "the log is writable again"
+
+
+def update_free_space(replica: ReplicaState, storage: DiskStorage, path: str) -> None:
+    """Update `replica.is_short_of_space`. The driver calls this about once a second, so that an idle member also
+    notices when space returns."""
+    with suppress(OSError):  # a deleted directory is reported as missing files
+        replica.is_short_of_space = storage.is_short_of_space(lambda: shutil.disk_usage(path).free)
 
 
 class FullDisk:

@@ -250,7 +250,7 @@ class ReplicaStatus:
         is_spare = self._discovery.spare
         # A spare hears nothing of an election, so it allows for one.
         is_leader_overdue = replica.now - self._discovery.leader_seen_at > 3 * replica.options.election_timeout[1]
-        return GroupFacts(
+        facts = GroupFacts(
             member=core.name,
             leader=leader,
             assessment=assessment and self._leader_facts(assessment, survey["cuts"]),
@@ -271,6 +271,9 @@ class ReplicaStatus:
             disconnected={one: errors.get(one, "") for one in core.others if one not in self._peer_monitor.connected},
             refused_members=[] if leader else self._refused_members(),
         )
+        if replica.is_short_of_space:
+            facts["is_short_of_space"] = True
+        return facts
 
     def poll_facts(self) -> GroupFacts:
         """Return `facts`, and ask the leader for newer ones. Call this on the loop's thread."""

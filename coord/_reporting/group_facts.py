@@ -1,6 +1,6 @@
 """The facts from which `member_problems` derives the problems of the members and the quorum."""
 
-from typing import TypedDict
+from typing import NotRequired, TypedDict
 
 #: A host's restarts are counted for this many seconds.
 RESTART_SECONDS = 300.0
@@ -68,6 +68,8 @@ class GroupFacts(TypedDict):
     has_joined: bool
     #: Whether this member's log cannot be written.
     has_disk_fault: bool
+    #: Present only while this member's disk is full apart from the space that the member has freed itself.
+    is_short_of_space: NotRequired[bool]
     #: Whether this member's copy of the state may lack writes that are more than a few seconds old.
     is_outdated: bool
     #: Whether this member has yet to catch up after its start. Its copy of the state can then have any age.

@@ -104,6 +104,30 @@ def test_a_full_log_does_not_begin_at_an_entry_that_the_snapshot_replaces() -> N
     assert open_storage(power_cut(disk)).recover().damage == ""
 
 
+def test_the_snapshot_that_a_full_disk_asks_for_frees_a_segment() -> None:
+    disk, storage = fresh_storage()
+    put(storage, appended(1, 1, 1, size=300), appended(2, 2, 1, size=300))
+    oldest = segments(disk)[0]
+    storage._reserve.release()
+    wanted = storage.snapshot_wanted
+    take_snapshot(storage, wanted, 1)
+    storage.compact(wanted)
+    assert oldest not in segments(disk)
+
+
+def test_a_full_disk_compacts_only_after_a_queued_truncation() -> None:
+    """The newest snapshot covers entries that replace those on the disk, and their write has not been synced."""
+    disk, storage = fresh_storage()
+    put(storage, *(appended(index, index, index, size=300) for index in (1, 2, 3, 4)))
+    storage.write(Persist(5, HardState(9), None, 2, [batch(2, 9, count=3)], commit=4))
+    take_snapshot(storage, 4, 9)
+    storage._reserve.release()
+    storage.compact(4)
+    storage.sync()
+    assert storage.durable() == 5 and storage.failure is None
+    assert open_storage(power_cut(disk)).recover().damage == ""
+
+
 class Stopped(BaseException):
     """Simulates the death of the process."""
 

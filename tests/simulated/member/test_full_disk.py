@@ -97,6 +97,15 @@ def test_a_state_that_does_not_fit_is_tried_once_and_refused(host):
     assert reserve_held(host.replica.storage) and not host.replica.has_disk_fault
 
 
+def test_the_log_uses_any_space_that_returns_after_a_failed_snapshot(host):
+    host.fill_disk()
+    host.outgrow_disk()
+    host.group.run(30)
+    host.disk.capacity += 300_000  # too little for the reserve
+    host.rewrite(1)
+    assert not reserve_held(host.replica.storage)
+
+
 def test_a_failed_snapshot_does_not_affect_the_next_full_disk(host):
     host.fill_disk()
     host.outgrow_disk()
@@ -117,3 +126,19 @@ def test_early_snapshots_end_when_the_disk_has_space_again(host):
     taken = host.replica.counters.snapshots_taken
     host.rewrite(100)
     assert reserve_held(host.replica.storage) and host.replica.counters.snapshots_taken == taken
+
+
+@pytest.mark.parametrize("earlier", [1, 200], ids=["new log", "long log"])
+def test_space_that_the_member_frees_itself_does_not_end_the_shortage(host, earlier):
+    def is_short_of_space():
+        return host.replica.storage.is_short_of_space(lambda: host.disk.capacity - host.disk.used())
+
+    host.rewrite(earlier)
+    host.fill_disk()
+    assert not is_short_of_space()
+    host.rewrite(earlier + 50)
+    for _ in range(100):
+        host.rewrite(1)
+        assert is_short_of_space()
+    host.disk.capacity += 2 * coord.Options().wal_segment_bytes
+    assert not is_short_of_space()

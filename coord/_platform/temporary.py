@@ -68,11 +68,12 @@ def temporary_root() -> str:
 def is_from_tempfile(directory: Path) -> bool:
     """Return whether the real path `directory` has the name and the permissions that `tempfile.mkdtemp` gives.
 
-    Many ordinary names look like a random one with a prefix, so those count only within the temporary directory.
+    Any eight letters could be the random part, as in "coordination". A prefix other than the default must therefore end
+    with a separator, and counts only within the temporary directory.
     """
     root = os.fsdecode(getattr(imported("tempfile"), "tempdir", None) or temporary_root())
     is_temporary = directory.parent.is_relative_to(os.path.realpath(root))
     with ignoring(OSError):
-        if re.fullmatch(f".*{_RANDOM}.*" if is_temporary else f"tmp{_RANDOM}", directory.name):
+        if re.fullmatch(f"(tmp|.*[-_.]){_RANDOM}([-.].*)?" if is_temporary else f"tmp{_RANDOM}", directory.name):
             return directory.stat().st_mode & 0o777 == 0o700
     return False

@@ -173,6 +173,10 @@ def test_a_terminal_does_not_exempt_a_containers_command(docker, prefix):
     assert "main command" in refusal(docker(START, prefix=prefix, tty=True))
 
 
+def test_a_script_that_ignores_the_stop_signal_is_not_an_interactive_shell(docker):
+    assert "main command" in refusal(docker(START, prefix=("sh", "-c", 'trap "" TSTP; "$@"; exit $?', "sh")))
+
+
 @pytest.mark.parametrize("supervisor", ["s6-svscan", "runsvdir -P"])
 def test_a_supervised_service_needs_a_volume(docker, supervisor):
     require(supervisor.split()[0])
@@ -240,13 +244,34 @@ for path in (*made, made[0], "/state/tmp12345678", "/state/tmp-coord", "/state/t
     assert docker(code, TMPDIR="/state").wait().split() == ["started"] * 4 + ["refused"] * 4
 
 
+def test_a_private_directory_with_an_ordinary_name_is_not_a_throwaway(docker):
+    """Each path is tried before it exists, when it is empty, and when it has data. coord gives it the mode 0700 too."""
+    code = """
+import contextlib, coord, os
+def try_open(path):
+    with contextlib.suppress(coord.ConfigurationError):
+        coord.open(data_dir=path, registry=None).stop()
+        print(path)
+for path in ("coordination", "myapp_data/coord", "coord-application-data"):
+    try_open(f"/state/{path}")
+    os.mkdir(f"/state/{path.split('/')[0]}", 0o700)
+    try_open(f"/state/{path}")
+    os.environ["COORD_SINGLE_MACHINE"] = "1"
+    coord.open(data_dir=f"/state/{path}", registry=None).stop()
+    del os.environ["COORD_SINGLE_MACHINE"]
+    try_open(f"/state/{path}")
+"""
+    assert docker(code, TMPDIR="/state").wait() == ""
+
+
 def test_containers_that_share_their_shared_memory_do_not_share_a_path(docker):
     """As with `--ipc=host`, both containers have this machine's /dev/shm."""
     first = docker(
         f"{START.removesuffix('.stop()')}; print(flush=True); input()", mount="/state", COORD_DATA_DIR="/state"
     )
     first.read()
-    docker(START, COORD_SINGLE_MACHINE=1).wait()
+    # Another PID 1 would take the first container's lock file for its own.
+    docker(START, prefix=CHILD, COORD_SINGLE_MACHINE=1).wait()
 
 
 def test_a_link_does_not_replace_a_volume(docker):

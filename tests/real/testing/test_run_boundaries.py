@@ -1,76 +1,19 @@
 """Every test uses the temporary group, however it is run and imported. The work around the tests uses the real one."""
 
 import multiprocessing
-import os
 import re
-import subprocess
-import sys
 import textwrap
 
 import pytest
 
-import coord
-from support.server import environment
-from support.waiting import LONG_WAIT
+from real.testing.project import PLUGIN, PYTEST, SETTINGS, SHOP, TEST
 
-SHOP = "import coord\nhere = coord.from_env(data_dir='real', options=coord.Options(wal_segment_bytes=65536))\n"
-SETTINGS = "SECRET_KEY = 'x'\nINSTALLED_APPS = ['app']\nROOT_URLCONF = 'urls'"
-PYTEST = ("-m", "pytest", "--assert=plain", "-p", "no:cacheprovider")
-PLUGIN = ("-p", "coord.testing.plugin")
 XDIST = ("-p", "xdist.plugin", "-n", "1")
-TEST = """
-import unittest
-
-class Test(unittest.TestCase):
-    def test(self):
-        from shop import here
-        assert "before" not in here.config
-        here.config["test"] = True
-
-class Other(Test):  # --parallel needs two classes
-    pass
-"""
 RUNNERS = {
     "pytest": f"import pytest; assert not pytest.main({[*PYTEST[2:], *PLUGIN]})",
     "django": "import django.test.runner; django.setup()\nassert not django.test.runner.DiscoverRunner().run_tests([])",
     "parallel": "import django.core.management as m, django; django.setup(); m.call_command('test', parallel=2)",
 }
-
-
-@pytest.fixture
-def run(tmp_path, directory):
-    """Return a function that runs Python in a project, and returns its output."""
-
-    def run(*arguments, **files):
-        defaults = {"shop": SHOP, "test_shop": TEST, "settings": SETTINGS, "app": "", "urls": "urlpatterns = []"}
-        for name, source in (defaults | files).items():
-            (tmp_path / f"{name}.py").write_text(source)
-        variables = {name: value for name, value in environment().items() if not name.startswith("PYTEST_")}
-        variables |= {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "DJANGO_SETTINGS_MODULE": "settings", "TMPDIR": directory}
-        done = subprocess.run(
-            [sys.executable, *arguments],
-            cwd=tmp_path,
-            env=variables,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            text=True,
-            timeout=LONG_WAIT,
-            check=False,
-        )
-        assert done.returncode == 0 and "Traceback" not in done.stdout, done.stdout
-        assert not [name for name in os.listdir(directory) if name.startswith("coord-tests-")]
-        return done.stdout
-
-    return run
-
-
-@pytest.fixture
-def real_keys(tmp_path):
-    def real_keys():
-        with coord.open(data_dir=tmp_path / "real", registry=None) as here:
-            return set(here.config)
-
-    return real_keys
 
 
 @pytest.fixture(params=RUNNERS)

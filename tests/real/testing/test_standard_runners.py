@@ -4,10 +4,7 @@ import os
 
 import pytest
 
-from real.testing import test_run_boundaries
-from real.testing.test_run_boundaries import PLUGIN, PYTEST, SHOP
-
-run, real_keys = test_run_boundaries.run, test_run_boundaries.real_keys
+from real.testing.project import PLUGIN, PYTEST, SHOP
 
 EXAMPLES = '''
 def first():

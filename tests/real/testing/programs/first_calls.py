@@ -71,6 +71,7 @@ class FirstCalls(unittest.TestCase):
         here = self.new_handle()
         self.addCleanup(here.stop)
         health = here.health()
+        health.why_not_ready()  # a probe that arrives first must not tie the object to the real group's backend
         assert here.wait_ready()
         assert (health.why_not_alive(), health.why_not_raft_leader()) == ("", "")
         assert json.loads(health.report())["backend"] == "members"

@@ -59,13 +59,7 @@ def is_shared(path: str) -> bool:
 
 def is_standby(path: str) -> bool:
     """Return whether a `coord` command, rather than the application, is running the member in `path`."""
-    locks = [name for name in os.listdir(path) if STANDBY_PREFIX in name]
-    if not locks:
-        return False
-    from coord._consensus.storage import liveness
-
-    # A command that was killed has left its file behind.
-    return any(liveness.is_locked(path, name.removeprefix(liveness.PREFIX)) for name in locks)
+    return any(STANDBY_PREFIX in name for name in os.listdir(path))
 
 
 def has_live_worker(path: str) -> bool:

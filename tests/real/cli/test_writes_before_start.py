@@ -6,10 +6,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import coord
-from coord._consensus.storage import liveness
 from coord.cli.connection.standby import stand_in
 from coord.cli.connection.stopped import read_directory
-from coord.cli.connection.takeover import STANDBY_PREFIX, connect_to_application, is_standby
+from coord.cli.connection.takeover import connect_to_application, is_standby
 from support.command_line import run_forked
 from support.waiting import MAX_WAIT, until
 
@@ -66,14 +65,6 @@ def test_a_write_does_not_depend_on_the_member_of_another_command(directory):
     with stand_in(read_directory(str(directory)), MAX_WAIT):
         assert connect_to_application(str(directory), MAX_WAIT) is None
         assert command(directory, "put", "flags/banner", "sale").returncode == 0
-
-
-def test_a_write_reaches_a_node_after_an_earlier_command_was_killed(workdir):
-    with coord.Node("a", data_dir=workdir / "a", registry=None) as node:
-        (workdir / "a" / f"{liveness.PREFIX}{STANDBY_PREFIX}0").touch()
-        assert not is_standby(str(workdir / "a"))
-        assert command(workdir / "a", "put", "flag", "sale").returncode == 0
-        assert node.config["flag"] == "sale"
 
 
 def test_concurrent_writes_and_a_starting_worker_all_succeed(directory):

@@ -399,9 +399,7 @@ class Coordinator:
     ) -> AsyncDecorator[None]:
         """Decorate a coroutine function so that each call holds the lock. The function runs in the caller's task.
 
-        When `hold.stopping` is set, the function is cancelled and the call raises LockLost. In both cases, the lock is kept
-        for the tasks that the function has created and was awaiting. coord cancels them once if they still run 5 s
-        after the function has ended.
+        When `hold.stopping` is set, the function is cancelled and the call raises LockLost.
         """
         return locks.locked(self._bridge, name, on_busy=on_busy, **options_in(LockOptions, locals()))
 
@@ -428,6 +426,9 @@ class Coordinator:
 
         Cancelling a call cancels the function, records the run as failed and releases the lock. When
         `hold.stopping` is set, the function is cancelled and the call raises LockLost.
+
+        If a cancelled function was awaiting tasks that it has created, the job keeps its lock for them, unless the lock
+        is lost. coord cancels such a task once if it still runs 5 s after the function has ended.
         """
         return once(
             self._bridge,

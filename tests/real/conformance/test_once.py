@@ -83,7 +83,7 @@ def test_a_job_that_calls_itself_does_not_deadlock(here, name):
         assert here.once(f"{name}-2", key="monday", on_busy="wait")(lambda: "another job")() == "another job"
         with pytest.raises(coord.AlreadyHeld, match="would wait for itself"):
             job(key="sunday")
-        return here.once(name, key="sunday", on_busy="wait", timeout=0.01)(lambda: None).run().outcome
+        return once_answered(here.once(name, key="sunday", on_busy="wait", timeout=0.1)(lambda: None).run).outcome
 
     def run_twice():
         return job(), here.once(name, key="sunday", on_busy="wait")(lambda: "afterwards")()

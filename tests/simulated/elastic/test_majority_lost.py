@@ -374,7 +374,8 @@ def test_crashes_at_every_step_of_the_rewrite_lose_nothing():
     kept, crash_countdown = keys(survivor), 0
     while survivor.process is None:
         assert sim.start(survivor.name, crash_countdown=crash_countdown) is None
-        crash_countdown += 1
+        # A late crash leaves a snapshot, which the next start reads, so single steps would never reach the end.
+        crash_countdown += 1 + crash_countdown // 100
     assert crash_countdown > 5
     survivor.process.crash_countdown = -1
     assert_recovers(sim, kept)

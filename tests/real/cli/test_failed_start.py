@@ -203,7 +203,7 @@ def test_the_record_has_no_secret(path):
 
 
 def assert_commands_show(path, text):
-    for command in ("status", "leader", "put k 1", "job pause report", "lock run name -- true"):
+    for command in ("status", "leader", "register get k", "job pause report", "lock run name -- true"):
         words, _, program = command.partition(" -- ")
         line = error_line(1, *words.split(), "-d", str(path), *(["--", program] if program else []))
         assert text in line and "is running" not in line, command

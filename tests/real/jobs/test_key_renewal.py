@@ -79,10 +79,10 @@ def test_the_command_starts_the_member_only_if_a_renewal_is_due(data_dir, monkey
         raise coord.CoordError("the disk is full")
 
     with monkeypatch.context() as patch:
-        patch.setattr(once_connection, "start_stopped", refuse)
+        patch.setattr(once_connection, "stand_in", refuse)
         assert (backfill(data_dir, "false").returncode, len(starts)) == (0, 1), "a failed renewal fails no call"
     assert backfill(data_dir, "false").returncode == 0
-    monkeypatch.setattr(once_connection, "start_stopped", refuse)
+    monkeypatch.setattr(once_connection, "stand_in", refuse)
     assert (backfill(data_dir, "false").returncode, len(starts)) == (0, 1)
     with coord.open(data_dir=data_dir, registry=None) as here:
         assert is_renewed(here.config)

@@ -250,13 +250,16 @@ def test_the_work_that_the_task_starts_after_its_function_has_ended_keeps_the_lo
 
     async def main():
         def blocking(leadership):
+            entered.set()
             cancelled.wait(MAX_WAIT)
             threading.Event().wait(0.2)
             steps.append(leadership.held())
 
         async def step(leadership):
             try:
-                await asyncio.to_thread(blocking, leadership)
+                call = asyncio.get_running_loop().run_in_executor(None, blocking, leadership)
+                entered.wait(MAX_WAIT)  # a cancellation would drop a call whose thread has not started yet
+                await call
             finally:
                 cancelled.set()
 
@@ -272,6 +275,7 @@ def test_the_work_that_the_task_starts_after_its_function_has_ended_keeps_the_lo
                 ended.set()
 
         started, ended, cancelled, steps = asyncio.Event(), asyncio.Event(), threading.Event(), []
+        entered = threading.Event()
         async with one() as here:
             election = start(here, "on_elected", lead)
             await started.wait()

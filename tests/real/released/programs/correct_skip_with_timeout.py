@@ -12,7 +12,7 @@ def refresh():
     return "refreshed"
 
 
-@here.locked("report", on_busy="skip", timeout=2)
+@here.locked("report", on_busy="skip", timeout=10)
 async def refresh_soon():
     return "refreshed"
 

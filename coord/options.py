@@ -361,7 +361,7 @@ def _check_times(options: Options) -> None:
         fits = max(_down(shortest / 5), _RANGES["heartbeat"][0])
         raise ConfigurationError(
             f"election_timeout={options.election_timeout} is less than 5 times heartbeat={options.heartbeat}: one late "
-            f"heartbeat would depose a leader; use heartbeat={fits} or election_timeout="
+            f"heartbeat would depose a Raft leader; use heartbeat={fits} or election_timeout="
             f"({5 * options.heartbeat:.6g}, {10 * options.heartbeat:.6g})"
         )
     if longest < (shortest + options.heartbeat) * _EXACTLY:
@@ -373,7 +373,7 @@ def _check_times(options: Options) -> None:
     if options.disk_stall_timeout < options.heartbeat:
         raise ConfigurationError(
             f"disk_stall_timeout={options.disk_stall_timeout} is less than heartbeat={options.heartbeat}: an ordinary "
-            f"fsync would depose a leader; use disk_stall_timeout={shortest}"
+            f"fsync would depose a Raft leader; use disk_stall_timeout={shortest}"
         )
 
 
@@ -395,7 +395,7 @@ def check_member(options: Options) -> Options:
     if options.session_ttl < _member_ttl(options):
         raise ConfigurationError(
             f"session_ttl={options.session_ttl} is less than twice election_timeout[1]={options.election_timeout[1]}: "
-            f"a leader change would suspend this member's locks; use session_ttl={_member_ttl(options)} or more, "
+            f"a Raft leader change would suspend this member's locks; use session_ttl={_member_ttl(options)} or more, "
             "a shorter election_timeout, or a client, which allows a shorter session_ttl"
         )
     return options

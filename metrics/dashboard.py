@@ -348,7 +348,7 @@ _MEMBER_ROWS: dict[str, tuple[Panel, ...]] = {
             f"max by (group) (increase(coord_raft_leader_changes_total{{{_GROUP}}}[1h]))",
             limit=4,
         ),
-        _stat("Time since contact with the leader", _BY_NODE, _CONTACT_AGE, "s"),
+        _stat("Time since contact with the Raft leader", _BY_NODE, _CONTACT_AGE, "s"),
         Panel("Role", (PanelQuery(_legend(("role",)), per_node(f"coord_raft_role{{{_NODE}}} == 1", "role")),), width=6),
         Panel("Term", _gauge("coord_raft_term"), width=6),
         Panel(

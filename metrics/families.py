@@ -86,13 +86,13 @@ class StatusView(Protocol):
 
 #: The name and help text of each gauge, and a function that reads its value from a status.
 _GAUGES: tuple[tuple[str, str, Callable[[StatusView], float]], ...] = (
-    ("coord_raft_is_leader", "1 if this member is the leader.", lambda s: s.role == "leader"),
+    ("coord_raft_is_leader", "1 if this member is the Raft leader.", lambda s: s.role == "leader"),
     (
         "coord_raft_has_leader",
-        "1 if this member has a leader. On PostgreSQL and etcd, 1 if the database is usable.",
+        "1 if this member has a Raft leader. On PostgreSQL and etcd, 1 if the database is usable.",
         lambda s: s.leader is not None,
     ),
-    ("coord_raft_quorum_ok", "1 if this member has a leader that can commit.", lambda s: s.quorum_ok),
+    ("coord_raft_quorum_ok", "1 if this member has a Raft leader that can commit.", lambda s: s.quorum_ok),
     ("coord_raft_term", "Current term.", lambda s: s.term),
     ("coord_raft_commit_index", "Last log index known to be committed.", lambda s: s.commit_index),
     ("coord_raft_applied_index", "Last log index applied to the replicated state.", lambda s: s.applied_index),
@@ -110,12 +110,12 @@ _VALUE_GAUGES: tuple[tuple[str, str, str], ...] = (
     ("coord_raft_quorum_size", "Number of voters needed for a quorum.", "quorum"),
     (
         "coord_raft_failure_tolerance",
-        "Number of additional voter failures the group can tolerate. Negative if there is no quorum. Leader only.",
+        "Number of additional voter failures the group can tolerate. Negative if there is no quorum. Raft leader only.",
         "failure_tolerance",
     ),
     (
         "coord_raft_leader_contact_timestamp_seconds",
-        "Time of the last contact with the leader. On the leader, time of the last contact with a quorum.",
+        "Time of the last contact with the Raft leader. On the Raft leader, time of the last contact with a quorum.",
         "leader_contact",
     ),
     ("coord_raft_election_timeout_seconds", "The minimum election timeout.", "election_timeout"),
@@ -136,7 +136,7 @@ _VALUE_GAUGES: tuple[tuple[str, str, str], ...] = (
     ("coord_register_changing", "1 while registers are being copied to other acceptors.", "roster_joint"),
     ("coord_clients", "Clients attached to this member.", "clients"),
     ("coord_elastic_voters_wanted", "Target number of voters (the voters setting).", "voters_wanted"),
-    ("coord_elastic_spares", "Number of spares waiting to join the group. Leader only.", "spares"),
+    ("coord_elastic_spares", "Number of spares waiting to join the group. Raft leader only.", "spares"),
     ("coord_elastic_lock_wait_seconds", "Time left until a new or recovered group can grant locks.", "gate_seconds"),
     (
         "coord_elastic_started_empty_timestamp_seconds",
@@ -163,9 +163,9 @@ def _histogram(help: str) -> Family:
 #: A member's counters, without the `_total` suffix. Every label value is exported from startup.
 _MEMBER_COUNTERS: _Counted = {
     "coord_raft_elections": (_counter("Elections in which this member was a candidate."), lambda c: c.elections),
-    "coord_raft_leader_changes": (_counter("Number of leader changes seen."), lambda c: c.leader_changes),
+    "coord_raft_leader_changes": (_counter("Number of Raft leader changes seen."), lambda c: c.leader_changes),
     "coord_raft_entries_applied": (_counter("Entries applied to the replicated state."), lambda c: c.entries_applied),
-    "coord_raft_step_downs": (_counter("Times this member stopped being the leader."), lambda c: c.step_downs),
+    "coord_raft_step_downs": (_counter("Times this member stopped being the Raft leader."), lambda c: c.step_downs),
     "coord_messages_sent": (_counter("Messages sent to other members."), lambda c: c.frames_sent),
     "coord_messages_unsent": (_counter("Messages that the transport could not queue."), lambda c: c.frames_unsent),
     "coord_messages_received": (_counter("Frames received."), lambda c: c.frames_received),
@@ -193,12 +193,15 @@ _MEMBER_COUNTERS: _Counted = {
         lambda c: {"taken": c.snapshots_taken, "installed": c.snapshots_installed, "failed": c.snapshots_failed},
     ),
     "coord_elastic_role_changes": (
-        _counter("Automatic role changes that this member started as the leader, by new role.", "role"),
+        _counter("Automatic role changes that this member started as the Raft leader, by new role.", "role"),
         lambda c: {"voter": c.promotions, "learner": c.demotions, "removed": c.removals},
     ),
     "coord_loop_lag_seconds": (_histogram("How late the member's loop ran its timers."), lambda c: c.loop_lag),
     "coord_wal_fsync_seconds": (_histogram("Time taken to write and sync the log."), lambda c: c.fsync),
-    "coord_raft_commit_seconds": (_histogram("Time from a proposal to its commit. Leader only."), lambda c: c.commit),
+    "coord_raft_commit_seconds": (
+        _histogram("Time from a proposal to its commit. Raft leader only."),
+        lambda c: c.commit,
+    ),
 }
 
 #: Counters of application activity, in the process of a member or a client.
@@ -249,9 +252,11 @@ FAMILIES: dict[str, Family] = {
     "coord_problem": Family("gauge", "Number of problems of this kind, as `coord status` lists them.", ("kind",)),
     "coord_insecure": Family("gauge", "1 if the member accepts unauthenticated connections from other machines."),
     "coord_raft_role": Family("gauge", "1 for this node's current role, and 0 for all other roles.", ("role",)),
-    "coord_peer_alive": Family("gauge", "1 if the peer has answered the leader recently.", ("peer",)),
+    "coord_peer_alive": Family("gauge", "1 if the peer has answered the Raft leader recently.", ("peer",)),
     "coord_peer_lag_entries": Family("gauge", "Number of log entries by which the peer is behind.", ("peer",)),
-    "coord_peer_round_trip_seconds": Family("gauge", "Latest round-trip time to the peer. Leader only.", ("peer",)),
+    "coord_peer_round_trip_seconds": Family(
+        "gauge", "Latest round-trip time to the peer. Raft leader only.", ("peer",)
+    ),
     **{name: family for name, (family, _) in (_MEMBER_COUNTERS | _ACTIVITY_COUNTERS).items()},
     "coord_shards_items": Family("gauge", "Total number of items in the group's shard sets."),
     "coord_shards_unowned": Family("gauge", "Number of shard items in the group that have no owner."),

@@ -227,7 +227,7 @@ def explain_bind(bind: Address, field: str, number: int | None, why: str) -> str
         )
     if number in (errno.EADDRNOTAVAIL, errno.ENODEV):
         return (
-            f"{field}: {bind.text} is not an address of this host; use a local address, "
+            f"{field}: {bind.text} is not an address of this machine; use a local address, "
             f"for example {every_interface(bind.port)}, and pass the external address as advertise."
         )
     if not is_bad_address(number):

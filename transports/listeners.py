@@ -59,7 +59,7 @@ class _ListeningSocket:
             return
         except OSError as error:
             # Closing tells the waiting peers to try again, and keeps the loop from spinning until `rebind`.
-            _log.warning("Cannot accept connections from this host: %s. Retrying.", error)
+            _log.warning("Cannot accept connections from this machine: %s. Retrying.", error)
             self.has_failed = True
             self.close()
             return

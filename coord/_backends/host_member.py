@@ -117,7 +117,7 @@ class HostMember(MemberBackend):
         if self._control.in_use:
             return "moving it would end a running coord command"
         if self._caller.loop is not None and member_of(self._caller.loop).service.queries.is_changing_group:
-            return "moving it would interrupt a change of the membership or the leader"
+            return "moving it would interrupt a change of the membership or the Raft leader"
         if self.config.metrics is not None and has_application_metrics(self.config.registry):
             return "a helper process could not serve the application's metrics on the metrics port"
         return ""

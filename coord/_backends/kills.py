@@ -92,9 +92,9 @@ class KillCounter:
             opened.close(descriptor)
         if len(times) >= RESTARTS_MIN:
             _log.warning(
-                "%s: the application on this host has restarted %d times in %s after a process was killed or crashed "
-                "while it ran background work. Check why it exits, in its log and in that of its supervisor. A "
-                "memory limit is a common cause. If the supervisor stops it with SIGTERM, handle that signal, for "
+                "%s: the application on this machine has restarted %d times in %s after a process was killed or "
+                "crashed while it ran background work. Check why it exits, in its log and in that of its supervisor. "
+                "A memory limit is a common cause. If the supervisor stops it with SIGTERM, handle that signal, for "
                 "example with stop_on_sigterm=True.",
                 self._caller.name,
                 len(times),

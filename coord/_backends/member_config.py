@@ -47,7 +47,9 @@ VOTERS = (3, 5, 7)
 #: A generated name has at most 63 characters, so that it is not a long name (see `is_long`).
 _HOST_NAME_MAX, _SUFFIX_BYTES = 54, 4
 
-TWO_HOSTS_RISK = "Two hosts are worse than one: a majority needs both, so stopping either host stops the other too."
+TWO_HOSTS_RISK = (
+    "Two machines are worse than one: a majority needs both, so stopping either machine stops the other too."
+)
 TWO_HOSTS_REMEDY = (
     "Run `coord node` as a witness on a third machine, or store the group in PostgreSQL. `coord move` takes the data "
     "there. See docs/guides/daemon.md."

@@ -83,7 +83,7 @@ class SharedBackend(ClientBackend):
         path = os.fspath(data_dir) if isinstance(data_dir, str | os.PathLike) else None
         if not isinstance(path, str) or not path or "\0" in path:
             raise ConfigurationError(
-                f"data_dir={data_dir!r}: expected the path of a directory that this host's processes share"
+                f"data_dir={data_dir!r}: expected the path of a directory that this machine's processes share"
             )
         # Other processes may have another working directory.
         self._data_dir = os.path.realpath(expand_path(path))
@@ -129,7 +129,7 @@ class SharedBackend(ClientBackend):
 
     def status(self) -> Status:
         self._caller.running_loop().check()
-        assert self._host is not None, "the host has not been started"
+        assert self._host is not None, "the coordinator has not been started"
         selector = self._view.remote.connection.selector
         if (
             isinstance(selector, ElasticSelector)
@@ -243,7 +243,7 @@ class SharedBackend(ClientBackend):
             loop.post(lambda: remote.end(error) if len(remote.connection.members) == 1 else None)
 
     def _build(self, loop: Loop, rng: random.Random) -> Remote:
-        assert self._host is not None, "the host has not been started"
+        assert self._host is not None, "the coordinator has not been started"
         remote = super()._build(loop, rng)
         if self._user is not None:
             loop.periodic_tasks.append(self._user.touch)

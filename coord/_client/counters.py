@@ -235,4 +235,4 @@ class Counters:
             self.leader_changes += self._last_leader is not None or self.first_leader_counts
         self._led = leads
         self._last_leader = leader or self._last_leader
-        self.record_event(at, "role", f"{role} in term {term}, leader {leader or 'unknown'}: {reason}")
+        self.record_event(at, "role", f"{role} in term {term}, Raft leader {leader or 'unknown'}: {reason}")

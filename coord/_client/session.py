@@ -37,7 +37,7 @@ _LOST = (
 _UNCONFIRMED_CLOSE = (
     "%s: stopped before the group confirmed the release of its locks. Other processes may have to wait for its session "
     "to expire (%g s), and for the lock-delay. This is expected if the whole group is stopping. Otherwise, check that "
-    "the group is reachable. On an overloaded host, call stop(timeout=30) before the exit."
+    "the group is reachable. On an overloaded machine, call stop(timeout=30) before the exit."
 )
 #: Maps a session event to the reason why the lease ended.
 _REASONS = {

@@ -394,6 +394,6 @@ def without_retry_advice(error: BaseException) -> str:
 
 def too_stale(age: float, max_age: float) -> TooStale:
     return TooStale(
-        f"The local copy may be {age:.3f} s old, more than max_age={max_age:g}, and no leader confirmed in time that "
-        "it is current. Nothing was read. Retry, or allow a higher max_age."
+        f"The local copy may be {age:.3f} s old, more than max_age={max_age:g}, and no Raft leader confirmed in time "
+        "that it is current. Nothing was read. Retry, or allow a higher max_age."
     )

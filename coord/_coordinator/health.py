@@ -264,7 +264,7 @@ class MemberHealth(Health):
         replica = member_of(loop)
         if replica.core.role == LEADER:
             return "" if replica.status.has_leader() else "there is no quorum"
-        return f"{replica.core.leader} leads" if replica.core.leader else "this member knows of no leader"
+        return f"{replica.core.leader} leads" if replica.core.leader else "this member knows of no Raft leader"
 
     def _make_report(self, loop: Loop) -> dict[str, Any]:
         report: dict[str, Any] = loop.call(lambda: member_of(loop).report.build(), PROBE_SECONDS)
@@ -300,13 +300,13 @@ class ClientHealth(Health):
             return reason
         if connection.selector.attached_address is None:
             return connection.selector.report() or "the client is not attached to a member"
-        return "" if connection.leader else f"{connection.member_name} has no known leader"
+        return "" if connection.leader else f"{connection.member_name} has no known Raft leader"
 
     def _why_not_leader(self, loop: Loop) -> str:
         leader = self._view().remote.connection.leader
         if leader and leader == self._host().member:
             return ""
-        return f"{leader} leads" if leader else "this client knows of no leader"
+        return f"{leader} leads" if leader else "this client knows of no Raft leader"
 
     def _make_report(self, loop: Loop) -> dict[str, Any]:
         report: dict[str, Any] = json.loads(self._view().query("report", timeout=PROBE_SECONDS).value)
@@ -358,7 +358,7 @@ def why_not_ready(replica: Replica) -> str:
         if replica.core.role == LEADER:
             return "there is no quorum"
         refusal = replica.refusals.reason or next(iter(replica.refusals.from_other_groups.values()), "")
-        return f"this member knows of no leader; {refusal}" if refusal else "this member knows of no leader"
+        return f"this member knows of no Raft leader; {refusal}" if refusal else "this member knows of no Raft leader"
     age = replica.status.age(replica.now)
     if age <= OLD_SECONDS:
         return ""

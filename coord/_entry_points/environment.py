@@ -329,7 +329,7 @@ def _choose(defaults: dict[str, Any], options: Options | None) -> tuple[Settings
         raise ConfigurationError(
             f"{sources['control']} sets a control address, which only `coord node` supports. The application's member "
             "has its control socket in the data directory. Remove that setting, or set COORD_ENDPOINTS to connect to "
-            "the node."
+            "that member."
         )
     replaced = {name for way, names in _REPLACES.items() if way in found for name in names}
     if "seeds" in found and "peers" in defaults:
@@ -347,7 +347,7 @@ def _choose(defaults: dict[str, Any], options: Options | None) -> tuple[Settings
         merged["data_dir"] = os.path.realpath(expand_path(path))  # the process may change its working directory
     if not (merged.get("endpoints") or merged.get("data_dir")):
         raise ConfigurationError(
-            "No deployment is configured. Pass data_dir= or set COORD_DATA_DIR to run a member on this host, or set "
+            "No deployment is configured. Pass data_dir= or set COORD_DATA_DIR to run a member on this machine, or set "
             "COORD_ENDPOINTS to connect to a group, etcd or PostgreSQL."
         )
     return merge(merged, sources, options), path

@@ -294,7 +294,7 @@ def _read(caller: Caller, key: str, answer: Answered, read: Callable[[Answered],
     if answer[0] == UNSENT:
         raise Unavailable(
             f"The request for {key[1:]!r} timed out, because no majority of the voters responded. The call had no "
-            "effect and can be retried. The first use of registers also requires a leader."
+            "effect and can be retried. The first use of registers also requires a Raft leader."
         )
     if answer[0] == operations.FULL:
         limit = "max_state_bytes" if answer[1] & NO_BYTES else "max_registers"

@@ -64,7 +64,7 @@ class LeaderHistory:
             why = f": {reason}" if reason else ""
             fields = {"term": batch.term, "leader": leader, "reason": reason}
             log = _log.info if batch.term > self._first_term else _log.debug
-            log("%s: %s became leader in term %d%s%s", core.name, leader, batch.term, before, why, **fields)
+            log("%s: %s became Raft leader in term %d%s%s", core.name, leader, batch.term, before, why, **fields)
 
     def ago(self) -> list[tuple[float | None, int, str, str]]:
         """Return (age, term, leader, reason) for each recorded leader. The age is the number of seconds since the

@@ -55,14 +55,14 @@ def _describe(quota: QuotaRow) -> tuple[str, str]:
     name = "for job names" if "job" in quota else option
     refused, remedy = _JOB_NAMES if "job" in quota else _QUOTAS.get(option, _OTHER_QUOTA)
     text = f"The quota {name} is {_usage(quota)}. At the limit, {refused} are refused."
-    return text, f"{remedy}, or raise {option} on every host."
+    return text, f"{remedy}, or raise {option} on every machine."
 
 
 def _of_job(quota: QuotaRow) -> Problem:
     unit = "records" if quota["option"] == "max_keys" else "bytes"
     text = f"Its share of the quota for jobs is {_usage(quota)} {unit}. At the limit, calls with new keys are refused."
     remedy = (
-        f"Raise {quota['option']} on every host. A lower `keep` helps only later, because the existing records keep "
+        f"Raise {quota['option']} on every machine. A lower `keep` helps only later, because the existing records keep "
         "their expiry."
     )
     return Problem("writes", Subject("job", quota["job"], shown_job(quota["job"], quoted=False)), text, remedy)

@@ -18,13 +18,13 @@ def add_node_arguments(parser: argparse.ArgumentParser, *, several: bool = False
     action = "append" if several else "store"
     more = "; may be repeated" if several else ""
     parser.add_argument(
-        "-d", "--data-dir", metavar="DIR", action=action, help=f"the node's data directory (COORD_DATA_DIR){more}"
+        "-d", "--data-dir", metavar="DIR", action=action, help=f"the member's data directory (COORD_DATA_DIR){more}"
     )
     parser.add_argument(
         "--control",
         metavar="ADDRESS",
         action=action,
-        help=f"the node's control socket, ipc:// or loopback tcp:// (COORD_CONTROL){more}",
+        help=f"the member's control socket, ipc:// or loopback tcp:// (COORD_CONTROL){more}",
     )
     add_output(parser)
     if not several:

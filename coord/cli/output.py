@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 #: The exit code that shells use for a process ended by Ctrl-C.
 INTERRUPTED = 130
 
-EXIT_CODES = """exit codes: 0 success, 1 failure, 2 usage error, 3 no quorum, 4 not the leader, 5 timeout
+EXIT_CODES = """exit codes: 0 success, 1 failure, 2 usage error, 3 no quorum, 4 not the Raft leader, 5 timeout
 (after a timeout, the message on stderr states whether a write may have been applied)
 Ctrl-C gives 130, except that node, worker, watch, status -w and run-if-leader then exit with 0."""
 

@@ -145,7 +145,7 @@ class _Notifier:
     def _role(self) -> str:
         if not isinstance(self._health, MemberHealth | ClientHealth):
             return "is connected to its group"  # PostgreSQL and etcd have no members that could lead
-        return "follows its leader" if self._health.why_not_raft_leader() else "leads its group"
+        return "follows its Raft leader" if self._health.why_not_raft_leader() else "leads its group"
 
 
 class _Sender:

@@ -204,7 +204,7 @@ class Group:
 
         The leader must be able to serve requests, and all reachable members must follow it.
         """
-        self.wait_until(self._find_leader, timeout, "a leader")
+        self.wait_until(self._find_leader, timeout, "a Raft leader")
         # It may have lost its leadership again by now; then the last leader found is as good an answer as any.
         return self._nodes[self._found]
 
@@ -396,7 +396,7 @@ class Group:
         if not self._runs(name):
             return self._why_not(name)
         core = self._core(name)
-        role = "leads" if core.role == LEADER else f"follows {core.leader}" if core.leader else "knows no leader"
+        role = "leads" if core.role == LEADER else f"follows {core.leader}" if core.leader else "knows no Raft leader"
         applied = self._replica(name).machine.applied_index
         return f"{'paused; ' if name in self._paused else ''}{role}, term {core.term}, applied {applied}"
 

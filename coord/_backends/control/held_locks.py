@@ -67,7 +67,7 @@ _EXPLAIN_SECONDS = 3.5
 _FRAME_SECONDS = 1.0
 #: The command is notified only when its lease has been extended by more than this many seconds.
 _GAIN_SECONDS = 0.001
-_STOPPING = "the node is being stopped"
+_STOPPING = "the member is being stopped"
 
 
 class CommandHolds:
@@ -101,7 +101,7 @@ class CommandHolds:
                     raise CommandError(_STOPPING)
                 if len(self._all) >= HOLDS_MAX:
                     raise CommandError(
-                        f"{HOLDS_MAX} commands are already holding or waiting for locks on this node; try again later"
+                        f"{HOLDS_MAX} commands are already holding or waiting for locks on this member; try again later"
                     )
                 self._all.add(held)
             held.serve(wait, timeout)

@@ -27,7 +27,7 @@ def address_in(data_dir: str, *, listen: bool = True) -> Address:
         return parse_bind(f"ipc://{place(directory, SOCKET)}", "control")
     except ConfigurationError as error:
         raise ConfigurationError(
-            f"control: {error} (or pass --control ipc:///run/app/coord.sock or similar to the node and its commands)"
+            f"control: {error} (or pass --control ipc:///run/app/coord.sock or similar to the member and its commands)"
         ) from None
 
 

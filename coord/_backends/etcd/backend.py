@@ -122,4 +122,4 @@ class _EtcdHealth(Health):
         return "" if view.is_ready() else view.gateway.report()
 
     def _why_not_leader(self, loop: Loop) -> str:
-        return "the leader is an etcd server"
+        return "the Raft leader is an etcd server"

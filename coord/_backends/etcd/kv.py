@@ -152,7 +152,7 @@ def keep_alive(gateway: Gateway, leases: Sequence[int], key: bytes, deadline: fl
     renewal therefore counts only if a subsequent linearizable read returns the same term. Any later leader restarts the
     lease's TTL.
     """
-    retries = gateway.retries("renew a lease within a single leader term", deadline)
+    retries = gateway.retries("renew a lease within a single Raft leader term", deadline)
     while True:
         renewals = [gateway.call("lease/keepalive", {"ID": str(lease)}, deadline) for lease in leases]
         answer = gateway.call("kv/range", one(key), deadline)

@@ -65,7 +65,7 @@ class PostgresHealth(Health):
         return "" if engine.can_send else engine.problem
 
     def _why_not_leader(self, loop: Loop) -> str:
-        return "a group in PostgreSQL has no leader"
+        return "a group in PostgreSQL has no Raft leader"
 
     def _make_report(self, loop: Loop) -> dict[str, Any]:
         report: dict[str, Any] = loop.call(lambda: self._build(cast(PostgresEngine, loop.engine)), PROBE_SECONDS)

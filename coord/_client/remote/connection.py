@@ -349,7 +349,7 @@ class MemberConnection:
             return
         if selector.attached_address is not None:
             if not message.leader:
-                selector.failed(address, f"{sender.name!r} does not know of a leader either", now)
+                selector.failed(address, f"{sender.name!r} does not know of a Raft leader either", now)
                 return
             if message.index < self._recent_indexes[0]:
                 # The session would not be renewed until that member has caught up, which takes long on a slow link.

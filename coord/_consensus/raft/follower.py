@@ -29,7 +29,7 @@ def follow(core: RaftState, sender: str, term: int) -> bool:
         return False
     if term == core.term and core.leader not in (None, sender):
         core.halt(
-            f"{core.leader} and {sender} both claim to be the leader of term {term}. "
+            f"{core.leader} and {sender} both claim to be the Raft leader of term {term}. "
             "Either two members have the same name, or a member has lost its record of a vote"
         )
         return False

@@ -20,7 +20,7 @@ def begin(core: RaftState, to: str | None) -> str:
     """Start a leadership transfer. Return "" on success, or the reason why the transfer cannot start."""
     leading = core.leading
     if leading is None:
-        return "not the leader"
+        return "not the Raft leader"
     voters = [name for name, member in core.membership.members.items() if member.voter]
     if to not in (None, core.name, *voters):  # comes first, because a retry cannot help
         return f"{to!r} is not a voter. The voters are {', '.join(voters)}"
@@ -28,9 +28,9 @@ def begin(core: RaftState, to: str | None) -> str:
         return f"a leadership transfer to {leading.transfer_state.target} is already in progress"
     target = to if to is not None else best_target(core, leading, core.now - core.settings.election_timeout[0])
     if target is None:
-        return "no follower is ready to become the leader"
+        return "no follower is ready to become the Raft leader"
     if target == core.name:
-        return "already the leader"
+        return "already the Raft leader"
     leading.transfer_failure = ""
     leading.transfer_state = Transfer(target, core.now + core.settings.election_timeout[0])
     proceed(core)

@@ -146,7 +146,7 @@ def rejection_reason(core: RaftState, sender: str, incarnation: int) -> str:
 def on_unknown(core: RaftState, sender: str, message: Unknown) -> None:
     if core.removed and core.role == LEADER and message.term > core.term:
         # A new leader has been elected, and it does not respond to removed members.
-        core.become_follower(core.term, None, "removed from the group, which has another leader")
+        core.become_follower(core.term, None, "removed from the group, which has another Raft leader")
     core.command(Refused(sender, message.reason))
 
 

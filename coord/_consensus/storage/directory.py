@@ -358,7 +358,7 @@ def take_lock(files: Files, path: str) -> int:
         who = "this process" if holder == str(os.getpid()) else "another process"
         raise IdentityError(
             f"data_dir {path!r} is in use by {who} (pid {holder}). Only one process at a time can run this member. "
-            "To share the member among the processes on a host, call coord.from_env in each of them. A different "
+            "To share the member among the processes on a machine, call coord.from_env in each of them. A different "
             "member needs its own data_dir."
         ) from error
     except OSError as error:

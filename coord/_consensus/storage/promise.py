@@ -49,7 +49,7 @@ def load_promise(files: Files, path: str, identity: StoredIdentity) -> Promise:
     except (OSError, ValueError, struct.error) as error:
         raise StorageError(
             f"Cannot read the file {PROMISE!r} in data_dir {path!r}: {error}. This member may have promised to leave "
-            "its group, so it was not started. Move the directory away so that the host can join as a new member."
+            "its group, so it was not started. Move the directory away so that the machine can join as a new member."
         ) from error
     is_current = (incarnation, group_number) == (identity.incarnation, identity.group_number)
     return Promise(*fields) if is_current else Promise()

@@ -56,7 +56,7 @@ def set_aside_if_retired(directory: DataDirectory, fingerprint: int, mint: Calla
         files.unlink(f"{path}/{_MARKER}")
     except OSError as error:
         message = (
-            f"Cannot archive the removed member's data in data_dir {path!r}: {error}. This host cannot rejoin the "
+            f"Cannot archive the removed member's data in data_dir {path!r}: {error}. This machine cannot rejoin the "
             "group until the data is archived."
         )
         raise StorageError(with_remedy(message, error)) from error

@@ -35,7 +35,7 @@ class CutOffRuns:
                 remedy = "If its work is still needed, run the job with that key."
                 if self._period.is_scheduled and is_due_key(key):
                     remedy = f"If its work is still needed, `{run_command(self._period.name, key)}` runs it."
-                self._report(put.key, put.value, f"period {self._period.key!r} has started. {remedy}")
+                self._report(put.key, put.value, f"{self._period.label} has started. {remedy}")
 
     def on_given_up(self) -> None:
         """Report the period's own last attempt. A schedule's timer reports that run as abandoned."""
@@ -48,7 +48,9 @@ class CutOffRuns:
         record = RunRecord(value)
         if record.state == RUNNING and not self._period.has_own_lock and path not in self._reported:
             self._reported.append(path)
+            key = job_of(path)[1]
             self._store.warn(
-                f"Job {shown_job(self._period.name)} was cut off in period {job_of(path)[1]!r}, because its worker "
-                f"{record.by or '(unknown)'} died or lost the job's lock. The run is not repeated, because {reason}"
+                f"Job {shown_job(self._period.name)} was cut off in its run for {self._period.noun_for(key)} {key!r}, "
+                f"because its worker {record.by or '(unknown)'} died or lost the job's lock. The run is not repeated, "
+                f"because {reason}"
             )

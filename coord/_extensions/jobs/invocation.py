@@ -383,7 +383,7 @@ class JobInvocation:
     def _give_back(self, reason: str) -> None:
         """Reopen the period, because a decorator has skipped the body of the function."""
         self.outcome = BUSY
-        _log.info("Job %s was skipped in %s, because %s.", self._shown_name, self._period.label, reason)
+        _log.info("Job %s was skipped for %s, because %s.", self._shown_name, self._period.label, reason)
         self._store_failure(rules.Failure(f"skipped, because {reason}", is_skip=True))
 
     def _end_with(self, error: BaseException) -> None:
@@ -438,7 +438,7 @@ class JobInvocation:
     def _on_revocation(self) -> None:
         self._report_inner_locks()
         _log.warning(
-            "Job %s was cancelled in %s. This was attempt %d, which took %.3f s. %s",
+            "Job %s was cancelled in its run for %s. This was attempt %d, which took %.3f s. %s",
             *(self._shown_name, self._period.label, self._attempt, self._seconds(), self._outlook()),
         )
         if self._seconds() >= self._period.ttl:  # the command may not have found a record
@@ -465,7 +465,7 @@ class JobInvocation:
             self.move_to(NO_THREAD)
             self._count_run(failed=True)
             _log.error(
-                "Job %s %s in %s, and was cancelled. This was attempt %.0f. %s",
+                "Job %s %s in its run for %s, and was cancelled. This was attempt %.0f. %s",
                 *(self._shown_name, failure.error, self._period.label, float(self._attempt), self._outlook()),
                 stack=stack,
             )
@@ -512,7 +512,8 @@ class JobInvocation:
             return "A manual run is retried only if the schedule was still waiting for that run."
         if has_item(period.name):
             return f"Unless the item has another due time by then, it is retried in {period.delay(self._attempt):g} s."
-        return f"The next attempt can start in {period.delay(self._attempt):g} s, unless the period is over by then."
+        end = "the next due time has come" if period.is_scheduled else "the period is over"
+        return f"The next attempt can start in {period.delay(self._attempt):g} s, unless {end} by then."
 
     def _log_result(self, error: BaseException | None) -> None:
         name = self._shown_name
@@ -577,8 +578,8 @@ class JobInvocation:
     def _record_failure(self, error: BaseException) -> None:
         if isinstance(error, SystemExit) and error.code in (0, None):
             _log.warning(
-                "Job %s called sys.exit(0) in %s. The run counts as failed, because SIGTERM handlers exit in "
-                "the same way. Return from the function instead. For a click command, pass standalone_mode=False.",
+                "Job %s called sys.exit(0) in its run for %s. The run counts as failed, because SIGTERM handlers exit "
+                "in the same way. Return from the function instead. For a click command, pass standalone_mode=False.",
                 self._shown_name,
                 self._period.label,
             )

@@ -60,6 +60,7 @@ from coord._features.usage.reserved_names import warn_if_reserved
 from coord._logs.logs import Log
 from coord._logs.warn_once import WarnOnce
 from coord._records.job_trigger import Trigger
+from coord._records.timetable import is_due_key
 from coord.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -413,7 +414,7 @@ class JobSettings:
                 "calls are not logged.",
                 function.label,
                 _SKIP_REASONS[report.outcome] + (_SKIPPED if function.skippers and report.outcome == BUSY else ""),
-                self._key_noun,
+                "due time" if self._is_scheduled and is_due_key(report.key) else self._key_noun,
                 report.key,
                 ", or trigger(again=True) to force a run" if self._is_scheduled else "",
             )

@@ -68,7 +68,7 @@ class RunRecorder:
             is_retried = store.now() + delay < period.next_start
             outlook = f"The next attempt can start in {delay:g} s." if is_retried else NO_RETRY
             store.warn(
-                f"Job {shown_job(period.name)} was interrupted {written.crashes} times in "
+                f"Job {shown_job(period.name)} was interrupted {written.crashes} times in its run for "
                 f"{period.label}, most recently in {written.by or 'an unknown process'}. The job may be crashing its "
                 f"process, for example by running out of memory. {outlook}"
             )

@@ -35,6 +35,7 @@ from coord._records.job_record import RunRecord
 from coord._records.job_state import position_of, read_run
 from coord._records.job_summary import summarize
 from coord._records.job_trigger import Trigger
+from coord._records.timetable import is_due_key
 from coord._records.update import Put, Update
 
 if TYPE_CHECKING:
@@ -105,8 +106,14 @@ class Period(NamedTuple):
 
     @property
     def label(self) -> str:
-        """The key as messages show it. An identifier, such as an order number, is not a period."""
-        return f"key {self.key!r}" if self.has_own_lock else f"period {self.key!r}"
+        """The key as messages show it."""
+        return f"{self.noun_for(self.key)} {self.key!r}"
+
+    def noun_for(self, key: str) -> str:
+        """Return the word for one of this job's keys. An identifier, such as an order number, is not a period."""
+        if self.has_own_lock:
+            return "key"
+        return "due time" if self.is_scheduled and is_due_key(key) else "period"
 
     @property
     def path(self) -> str:

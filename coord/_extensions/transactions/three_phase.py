@@ -186,7 +186,7 @@ class ThreePhaseTransaction:
         self._caller.require_time(self._timeout)
         deadline = self._caller.deadline(loop, self._timeout)
         if (work := loop.when(self._work_by_member_number, deadline)) is None:
-            raise TimeoutError("the participants are not in the roster yet; updating the roster requires a leader")
+            raise TimeoutError("the participants are not in the roster yet; updating the roster requires a Raft leader")
         commits, started, decision = self._registers.start().commits, loop.waiter(), loop.waiter()
         self._decision = decision
         if len(commits.records) >= RECORDS_MAX:

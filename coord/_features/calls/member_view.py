@@ -87,14 +87,14 @@ class MemberView(LocalView, ConsensusView):
         problem = loop.call(lambda: replica.transfer(to), time_left(deadline, loop.clock()))
         if problem:
             raise Unavailable(
-                f"leadership was not handed over: {problem}. The current leader is {replica.core.leader}.",
+                f"Raft leadership was not handed over: {problem}. The current Raft leader is {replica.core.leader}.",
                 leader=replica.core.leader,
             )
         failure = loop.when(replica.handed_over, deadline)
         if failure is None:
             failure = "the transfer timed out"
         if failure:
-            raise Unavailable(f"leadership was not handed over: {failure}", leader=replica.core.leader)
+            raise Unavailable(f"Raft leadership was not handed over: {failure}", leader=replica.core.leader)
 
     def change(self, kind: str, name: str, address: str, learner: bool, force: bool, timeout: float | None) -> None:
         loop, membership_requests = self._loop, self.copy.membership_requests
@@ -131,8 +131,8 @@ class MemberView(LocalView, ConsensusView):
         if why := why_no_commit(facts) or facts["why_no_leader"]:
             return why
         if leader == name:
-            return f"{name!r} is the leader, but no majority of its group has responded"
-        return f"leader {leader!r} has not answered"
+            return f"{name!r} is the Raft leader, but no majority of its group has responded"
+        return f"Raft leader {leader!r} has not answered"
 
 
 def _membership_timeout_error(request: MembershipRequest, leader: str | None) -> CoordError:
@@ -140,7 +140,7 @@ def _membership_timeout_error(request: MembershipRequest, leader: str | None) ->
     what = f"to {request.kind} {request.name!r}"
     if not request.sent and not request.reason:
         return Unavailable(
-            f"The request {what} could not reach a leader in time, so nothing was changed. It is safe to retry."
+            f"The request {what} could not reach a Raft leader in time, so nothing was changed. It is safe to retry."
         )
     if request.answered and not request.started:
         return MembershipError(f"unable {what} before the timeout: {request.reason}; nothing was changed")

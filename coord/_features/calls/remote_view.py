@@ -284,7 +284,9 @@ class RemoteView(ConsensusView):
             if answer.status != NOT_LEADER:
                 return answer
             if loop.clock() + _RETRY_SECONDS >= deadline:
-                raise Unavailable("the group's leader could not be reached in time. Nothing was changed. Try again.")
+                raise Unavailable(
+                    "the group's Raft leader could not be reached in time. Nothing was changed. Try again."
+                )
             if answer.value:
                 loop.post(partial(self.remote.queries.prepare_move, answer.value))
             loop.back_off(_RETRY_SECONDS)
@@ -674,17 +676,17 @@ class RemoteView(ConsensusView):
         if reason := connection.selector.why_paused() or self.diagnosis.reason:
             return reason
         if not connection.leader:
-            return f"{member} has no known leader; an election is in progress or it cannot reach a quorum"
+            return f"{member} has no known Raft leader; an election is in progress or it cannot reach a quorum"
         if reason := self.remote.shed_reason:
             return f"{member} has not answered, and refused an earlier request ({LIMITS.get(reason, reason)})"
         if connection.member_is_lagging():
-            return f"{member} has not answered, and is behind its leader (`coord status` shows its progress)"
+            return f"{member} has not answered, and is behind its Raft leader (`coord status` shows its progress)"
         return f"{member} has not answered"
 
     def transfer(self, to: str | None, timeout: float | None) -> None:
         answer = self.query_leader("transfer", to or "", timeout=timeout)
         if answer.status == REFUSED:
-            raise Unavailable(f"leadership was not handed over: {answer.value}", leader=self.leader())
+            raise Unavailable(f"Raft leadership was not handed over: {answer.value}", leader=self.leader())
 
     def change(self, kind: str, name: str, address: str, learner: bool, force: bool, timeout: float | None) -> None:
         flags = LEARNER * learner | FORCE * force

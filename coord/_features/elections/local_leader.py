@@ -82,7 +82,7 @@ def why_not_elected(
         if holder.session != lease.session or not lease.is_valid(loop.clock()):
             return "the leader's lease has expired"
     elif not host.runs(holder.owner):
-        return f"{shown(holder.owner)} leads, and is not running on this host"
+        return f"{shown(holder.owner)} leads, and is not running on this machine"
     # A partitioned host's copy of the state still names the old leader, so the group must confirm the hold.
     hold = HoldName(loop.engine.identity.cluster_id, name, holder.session, holder.request, holder.token, holder.shared)
     if elsewhere is None and not caller.view.is_held(hold, True, time_left(deadline, loop.clock())):

@@ -53,8 +53,8 @@ class StandIn:
                 self._poll(term, deadline)
                 return
             _log.warning(
-                "%s: the leader_only calls of election %r are told to stop, because a hook, run() or lead() of this "
-                "process is waiting for that election. To run both, give each its own election.",
+                "%s: the leader_only calls of election %r are told to stop, because a leader function, run() or "
+                "lead() of this process is waiting for that election. To run both, give each its own election.",
                 term.loop.name,
                 term.leadership.name,
             )

@@ -130,7 +130,8 @@ def _store(caller: Caller, loop: Loop, work: Work, failure: WorkFailure, timeout
         if writer.logged is not type(refusal):
             writer.logged = type(refusal)
             _log.warning(
-                "%s: the failure of %s %r was not recorded, so the dashboard and `coord status` may not show it: %s",
+                "%s: the failure of %s %r was not recorded, so the admin page, the status page and `coord status` may "
+                "not show it: %s",
                 loop.name,
                 work.kind,
                 work.name,

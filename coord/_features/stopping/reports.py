@@ -20,8 +20,9 @@ def warn_if_children_keep_running(caller: Caller) -> None:
     if caller.serving.active and has_children():
         loop = caller.running_loop()
         message = (
-            "%s no longer runs its schedules, leader hooks and shard functions, because its main thread has ended. The "
-            "process is only waiting for its child processes. To keep the work running, join them in the main thread."
+            "%s no longer runs its schedules, leader functions and shard functions, because its main thread has "
+            "ended. The process is only waiting for its child processes. To keep the work running, join them in the "
+            "main thread."
         )
         loop.later(_CHILDREN_SECONDS, partial(_log.warning, message, loop.name))
 
@@ -33,7 +34,7 @@ def warn_about_blocks(caller: Caller, descriptions: set[str]) -> None:
     _locks_log.warning(
         "%s is stopping, but this code is still running: %s. The session is kept, so other processes may have to wait "
         "until it expires. For a faster handover, return when `hold.stopping` or `leadership.stopping` is set. "
-        "Blocks get that signal only after all jobs and hooks have finished.",
+        "Blocks get that signal only after all jobs and leader functions have finished.",
         caller.running_loop().name,
         ", ".join(names),
     )

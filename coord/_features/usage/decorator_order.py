@@ -58,7 +58,7 @@ def _record(fn: Any, records: WeakValueDictionary[int, Any]) -> None:
 def _wrong_order(fn: Any) -> TypeError:
     return TypeError(
         f"{name_of(fn)}() would run without its @locked, @leader_only or @once, because a route, task, schedule or "
-        "hook has registered the undecorated function. Put coord's decorator below the one that registers the "
+        "election has registered the undecorated function. Put coord's decorator below the one that registers the "
         "function. If you want an unprotected entry point too, register a separate function that calls this one."
     )
 

@@ -79,14 +79,15 @@ class ElasticDiscovery(Discovery):
         if replica.identity.group_number or not self._bootstrap.group_exists:
             return super().why()
         if self.spare and is_fresh(replica, self._refused_at):
-            return "this host is a spare because the group is full"
+            return "this machine is a spare because the group is full"
         if is_fresh(replica, max(self._contact_at, self._started_at)):
-            return "the group exists, but its leader has not admitted this host yet"
+            return "the group exists, but its Raft leader has not admitted this machine yet"
         problem = self.seed_list.problem(replica.now)
         return (
-            f"this host has seen the group before, but no member is responding{f', and {problem}' if problem else ''}. "
-            "It will not bootstrap a second group. Start a member that has the data. To start an empty group instead, "
-            "stop all hosts and start them with empty data directories"
+            "this machine has seen the group before, but no member is "
+            f"responding{f', and {problem}' if problem else ''}. It will not bootstrap a second group. Start a member "
+            "that has the data. To start an empty group instead, stop all machines and start them with empty data "
+            "directories"
         )
 
     def _make_bootstrap(self) -> Bootstrap:
@@ -179,7 +180,7 @@ class ElasticDiscovery(Discovery):
     def _become_spare(self, leader: Identity, address: str, members: str) -> None:
         replica = self._replica
         if not self.spare:
-            _log.debug("%s: the group has no room for another member, so this host is a spare", replica.core.name)
+            _log.debug("%s: the group has no room for another member, so this machine is a spare", replica.core.name)
         self._on_group_found(leader, address)
         self._leader, self._members = address, [address, *filter(is_address, members.split())]
         self.spare, self._refused_at = True, replica.now

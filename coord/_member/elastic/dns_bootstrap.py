@@ -101,8 +101,8 @@ class DnsBootstrap(Bootstrap):
             return f"{count} processes listed in DNS have the name {name!r}. Give each process a unique name"
         if len(processes) < expect:
             return (
-                f"DNS lists {len(processes)} of the {expect} expected hosts. Start more hosts. To start an empty "
-                "group with fewer hosts, lower the expect setting"
+                f"DNS lists {len(processes)} of the {expect} expected machines. Start more machines. To start an empty "
+                "group with fewer machines, lower the expect setting"
             )
         settle = _SETTLE * replica.options.election_timeout[1]
         if seed_list.unchanged_for() < settle:
@@ -117,7 +117,7 @@ class DnsBootstrap(Bootstrap):
             return ""
         named = [f"{address}: {self._objection(address)}" for address in others[:_NAMED_MAX]]
         more = f", and {len(others) - _NAMED_MAX} more" if len(others) > _NAMED_MAX else ""
-        return f"some hosts listed in DNS have not confirmed that they have no data ({', '.join(named)}{more})"
+        return f"some machines listed in DNS have not confirmed that they have no data ({', '.join(named)}{more})"
 
     def _quorum(self, seeds: Mapping[str, EmptySeed]) -> int:
         if self._obstacle():

@@ -129,7 +129,7 @@ class RoleDriver:
         core, counters = replica.core, replica.counters
         if step.kind == TRANSFER:
             if not core.transfer_leadership(replica.now, step.name):
-                _log.info("%s: transferring leadership to %s: %s", core.name, step.name, step.reason)
+                _log.info("%s: transferring Raft leadership to %s: %s", core.name, step.name, step.reason)
             return
         change = MemberChange(step.kind, step.name, core.history.latest_index, learner=step.kind == DEMOTE)
         if step.name != self._postponed:

@@ -147,7 +147,7 @@ def _transfer(voters: list[MemberAssessment], leader: str) -> RoleStep | None:
     if any(voter.name == leader and voter.leaving for voter in voters):
         for voter in voters:
             if voter.is_fit and not voter.declines:
-                return RoleStep(TRANSFER, voter.name, "the leader is stopping")
+                return RoleStep(TRANSFER, voter.name, "the Raft leader is stopping")
     return None
 
 

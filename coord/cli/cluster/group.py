@@ -26,16 +26,18 @@ def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser(
         "history",
         help="list the Raft leader changes with their times and reasons",
-        description="List the leaders that this node has a record of, oldest first. The start time is unknown for "
-        "leaders that were elected before this node started.",
+        description="List the Raft leaders that this member has a record of, oldest first. The start time is unknown "
+        "for Raft leaders that were elected before this member started.",
     )
     add_node_arguments(parser)
     parser.set_defaults(func=history)
 
     parser = subparsers.add_parser(
-        "transfer", help="transfer Raft leadership to another member; must be run on the leader"
+        "transfer", help="transfer Raft leadership to another member; must be run on the Raft leader"
     )
-    parser.add_argument("to", metavar="NAME", nargs="?", help="the new leader; default: the most up-to-date member")
+    parser.add_argument(
+        "to", metavar="NAME", nargs="?", help="the new Raft leader; default: the most up-to-date member"
+    )
     add_node_arguments(parser)
     add_timeout(parser)
     parser.set_defaults(func=transfer)
@@ -67,8 +69,8 @@ def leader(args: argparse.Namespace) -> int:
     name = reply["leader"]
     if name is None:
         raise CommandError(
-            f"{reply['name']!r} does not know of a leader. The group has no quorum, or an election is in progress. "
-            "See coord status.",
+            f"{reply['name']!r} does not know of a Raft leader. The group has no quorum, or an election is in "
+            "progress. See coord status.",
             NO_QUORUM,
         )
     return report(args, {"leader": name, "term": reply["term"]}, [name])
@@ -91,4 +93,4 @@ def _moment(at: float | None) -> str:
 def transfer(args: argparse.Namespace) -> int:
     with selected(args).connect() as client:
         name = client.call("transfer", args.timeout, to=args.to)
-    return report(args, {"leader": name}, [f"{name} is the leader" if name else "leadership was transferred"])
+    return report(args, {"leader": name}, [f"{name} is the Raft leader" if name else "Raft leadership was transferred"])

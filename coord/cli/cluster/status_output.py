@@ -48,9 +48,9 @@ def member_lines(replies: Sequence[Reply]) -> list[str]:
 def _headline(reply: Reply) -> str:
     quorum = "quorum yes" if reply["quorum_ok"] else style("quorum NO", f"{BOLD};{RED}")
     leader = reply["leader"] or "none"
-    start = f"group {printable(reply['group'])}  leader {leader}  {quorum}  commit {reply['commit_index']}"
+    start = f"group {printable(reply['group'])}  Raft leader {leader}  {quorum}  commit {reply['commit_index']}"
     if reply["leader"] is None:
-        return f"{start}  (this host's view)"
+        return f"{start}  (this machine's view)"
     tolerance = reply.get("failure_tolerance")
     return f"{start}  failures tolerated {'unknown' if tolerance is None else max(0, tolerance)}"
 

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from coord._backends.settings import Settings
     from coord.cli.connection.stopped import StoppedMember
 
-OUTDATED = "This data may be outdated, because the member has lost its leader or is behind it. Run `coord status`."
+OUTDATED = "This data may be outdated, because the member has lost its Raft leader or is behind it. Run `coord status`."
 
 #: The commands that cannot work on etcd or PostgreSQL, with the reason and the alternative.
 _NEED_MEMBERS = {

@@ -47,7 +47,7 @@ class StartFailed(Unreachable):
         self.path, self.failure = path, failure
         #: Follows an article.
         self.reason = f"member failed to start at {zoned_time(failure.at)}: {failure.error}"
-        super().__init__(f"no node is listening in {path}. Its {self.reason}")
+        super().__init__(f"no member is listening in {path}. Its {self.reason}")
 
 
 def is_shared(path: str) -> bool:

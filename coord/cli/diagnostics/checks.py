@@ -284,7 +284,7 @@ def check_unknown_group(setup: MemberSetup) -> Finding | None:
         ERROR,
         f"member {identity.name!r} is not running",
         why,
-        "Start the application, or run this command on another host. "
+        "Start the application, or run this command on another machine. "
         f"To check a stopped member, pass its settings: --name {identity.name}, --bind, --peers ...",
     )
 
@@ -378,7 +378,7 @@ def check_disk(setup: MemberSetup, seconds: float) -> tuple[Finding, float]:
     stall = setup.options.disk_stall_timeout
     fix = "Use a faster disk, or one that is not shared with other busy processes."
     if most >= stall:
-        why = f"A leader whose disk stalls for disk_stall_timeout={stall:g} s transfers leadership."
+        why = f"A Raft leader whose disk stalls for disk_stall_timeout={stall:g} s transfers leadership."
         return Finding("disk", ERROR, found, why, fix), most
     # The answer to one heartbeat would come after the next heartbeat is due.
     if most > setup.options.heartbeat:
@@ -424,11 +424,11 @@ def check_timeouts(setup: MemberSetup, disk: float, lag: float, round_trip: floa
     shortest, longest = setup.options.election_timeout
     answer = disk + lag + round_trip
     found = (
-        f"election_timeout=({shortest:g}, {longest:g}), and responding to the leader takes up to {ms(answer)}: "
+        f"election_timeout=({shortest:g}, {longest:g}), and responding to the Raft leader takes up to {ms(answer)}: "
         f"disk {ms(disk) if disk else 'not measured'}, lag {ms(lag)}, "
         f"round trip {ms(round_trip) if round_trip else 'not measured'}"
     )
-    why = "If heartbeats arrive too late, followers replace a healthy leader."
+    why = "If heartbeats arrive too late, followers replace a healthy Raft leader."
     if shortest >= 10 * answer:
         is_measured = disk > 0 and setup.control_error is None
         fix = "The disk or the member could not be measured. Fix that problem, and run this command again."

@@ -66,7 +66,7 @@ def add_parser(subparsers: Subparsers) -> None:
         "show",
         _show,
         "show a job's workers and recent attempts, with their tracebacks",
-        "The text output, like the dashboard, covers the job's last 1,000 records. The name of the user who paused, "
+        "The text output, like the admin page, covers the job's last 1,000 records. The name of the user who paused, "
         "resumed, triggered or cancelled the job comes from the client, and is not authenticated. With -o json, the "
         "output has all attempts. A schedule set then also has `set`, as in `coord job ls`, and `items`, each with "
         "`item`, `state`, `due`, `failures`, `running_on` and `error`.",
@@ -75,7 +75,7 @@ def add_parser(subparsers: Subparsers) -> None:
     parser.add_argument(
         "--for", dest="duration", type=seconds, metavar="DURATION", help="such as 90s, 1h30m or 2d; default: no end"
     )
-    parser.add_argument("--reason", default="", metavar="TEXT", help="shown by coord job show and the dashboard")
+    parser.add_argument("--reason", default="", metavar="TEXT", help="shown by coord job show and the admin page")
     add(
         "resume",
         _resume,

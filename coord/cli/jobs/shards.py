@@ -19,7 +19,7 @@ lazy from coord._records.shard_summary import ShardSummary, StoredSet, read_set,
 lazy from coord.cli.connection.selection import selected
 
 _DESCRIPTION = """\
-List the shard sets and the number of items that each worker owns, according to this node."""
+List the shard sets and the number of items that each worker owns, according to this member."""
 
 _EPILOG = """\
 MOVING counts the items whose owner has been asked to stop, but has not released them yet.

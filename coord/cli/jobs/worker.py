@@ -65,7 +65,7 @@ exit codes: 0 after a signal, 1 the application or its coordinator failed, 2 the
 def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser(
         "worker",
-        help="run an application's schedules, leader hooks and shard functions",
+        help="run an application's schedules, leader functions and shard functions",
         description=_DESCRIPTION,
         epilog=_EPILOG,
         formatter_class=argparse.RawDescriptionHelpFormatter,
@@ -140,7 +140,7 @@ class _Worker:
         caller = caller_of(handle)
         if not caller.declares_work:
             _log.warning(
-                "%s has no schedule, leader hook or shard function so far. Name a module that imports all of them.",
+                "%s has no schedule, leader function or shard function so far. Name a module that imports all of them.",
                 self._name,
             )
         caller.serving.request(Evidence.DEDICATED)

@@ -38,7 +38,7 @@ _POLL_SECONDS = 0.02
 _GRACE_SECONDS = 10.0
 
 TERMINATION_HELP = """\
-The command runs in its own process group. If the lock or leadership is about to be lost because the node or the
+The command runs in its own process group. If the lock or leadership is about to be lost because the member or the
 cluster has stopped responding, the process group gets SIGTERM, and then SIGKILL before another client can acquire it.
 If the session is ended on etcd, the process group gets SIGKILL at the next renewal, without SIGTERM.
 
@@ -253,7 +253,7 @@ class Supervisor:
                 raise hold.problem
             if hold.lost or hold.ending or hold.released:
                 self._release()
-                raise Lost(hold.lost or hold.ending or "the node released the lock")
+                raise Lost(hold.lost or hold.ending or "the member released the lock")
             if hold.token and now < hold.jeopardy_at:
                 return True
             if now >= give_up_at and (delay := self._client.answer_delay()):
@@ -289,7 +289,7 @@ class Supervisor:
         if self._signals.received:
             return _SIGNALLED
         if hold.lost or hold.released:
-            return hold.lost or "the node released the lock"
+            return hold.lost or "the member released the lock"
         if hold.ending:
             return hold.ending
         if now >= hold.jeopardy_at:
@@ -342,7 +342,7 @@ class Supervisor:
         except CommandError as error:
             hold.problem = error
         except TypeError, ValueError, IndexError:
-            hold.problem = CommandError("the node sent a lock update in an unknown format")
+            hold.problem = CommandError("the member sent a lock update in an unknown format")
 
 
 def print_notice(text: str) -> None:

@@ -21,7 +21,7 @@ from coord.metrics.pages import text_response
 
 _REFUSED_PAGE = text_response(
     403,
-    "You are logged in, but you are not allowed to view this dashboard.\n"
+    "You are logged in, but you are not allowed to view this admin page.\n"
     "Ask an administrator for the permission coord_contrib.view_dashboard.",
 )
 
@@ -34,7 +34,7 @@ def _mount(prefix: str | None) -> Mount:
 def _dashboard(request: Any, page: str = "", settings: str | None = None) -> Any:
     if not hasattr(request, "user"):
         raise ConfigurationError(
-            "The dashboard cannot identify the user. Install django.contrib.auth and its AuthenticationMiddleware."
+            "The admin page cannot identify the user. Install django.contrib.auth and its AuthenticationMiddleware."
         )
     user, response = request.user, REFUSED if page else _REFUSED_PAGE
     if not user.is_authenticated and not page:  # the page's script cannot use a login form

@@ -52,7 +52,7 @@ def test_role_changes_count_elections_leaders_and_step_downs() -> None:
         counters.role_changed(float(at), role, term, leader, "as told")
     assert (counters.elections, counters.leader_changes, counters.step_downs) == (2, 3, 1)
     assert len(counters.recent) == len(scenario)
-    assert counters.recent[2].text == "leader in term 2, leader a: as told"
+    assert counters.recent[2].text == "leader in term 2, Raft leader a: as told"
 
 
 @pytest.mark.parametrize("seconds", [0.0, BOUNDS[0], BOUNDS[0] * 1.01, 0.1, BOUNDS[-1], 1e9])

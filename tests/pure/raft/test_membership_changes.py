@@ -275,7 +275,7 @@ def test_pitfall_22_no_change_before_an_entry_of_the_own_term_has_committed() ->
     member.stand()
     assert member.core.role == LEADER and not member.core.is_established_leader
     verdict = ask(member, ADD, "d")
-    assert verdict == Verdict(0, "a leader change is in progress", again=True)
+    assert verdict == Verdict(0, "a Raft leader change is in progress", again=True)
     member.acknowledged_by("b")
     member.acknowledged_by("b")
     assert ask(member, ADD, "d").index

@@ -146,7 +146,7 @@ def test_a_member_whose_disk_failed_takes_no_commands(directory: str) -> None:
         loop = node._caller.running_loop()
         loop.post(lambda: loop.engine.fail(coord.StorageError("the disk failed")))
         until(lambda: not Path(data_dir, SOCKET).exists(), "the control socket to be removed")
-        assert "no node is listening" in error_line(1, "leader", "-d", data_dir)
+        assert "no member is listening" in error_line(1, "leader", "-d", data_dir)
 
 
 def test_stop_answers_or_closes_requests_in_flight(directory: str) -> None:

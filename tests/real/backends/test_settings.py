@@ -129,7 +129,7 @@ def test_a_bind_address_that_differs_from_peers_is_reported(nodes: Nodes, caplog
 
 
 def test_a_bind_address_of_another_host_is_rejected(nodes: Nodes) -> None:
-    with pytest.raises(coord.ConfigurationError, match="is not an address of this host"):
+    with pytest.raises(coord.ConfigurationError, match="is not an address of this machine"):
         nodes.make("a", bind="tcp://192.0.2.1:7400", insecure=True).start()
 
 

@@ -346,7 +346,7 @@ def test_a_node_that_does_not_answer(workdir: Path, monkeypatch: pytest.MonkeyPa
 
 def test_a_missing_socket_is_reported(workdir: Path) -> None:
     with pytest.raises(
-        CommandError, match=r"no node is listening .* Check that your application or `coord node` is running"
+        CommandError, match=r"no member is listening .* Check that your application or `coord node` is running"
     ):
         ControlClient(control_address(None, str(workdir)))
 
@@ -363,7 +363,7 @@ def test_no_quorum_is_distinguished_from_a_timeout(workdir: Path) -> None:
         server = ControlServer(alone, Listener(control_address(None, str(workdir))))
         with (
             ControlClient(server.address) as client,
-            pytest.raises(CommandError, match="has no known leader") as caught,
+            pytest.raises(CommandError, match="has no known Raft leader") as caught,
         ):
             client.call("get", 0.2, key="k", linearizable=True)
         assert caught.value.code == NO_QUORUM

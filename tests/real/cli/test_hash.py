@@ -60,7 +60,7 @@ def test_members_that_were_not_compared(
 def test_a_single_member_group_is_reported_as_equal(workdir: Path) -> None:
     with Node(data_dir=workdir / "data", registry=None):
         assert output("hash", "-d", str(workdir / "data")).splitlines()[-1] == "group coord: equal"
-    assert "no node is listening" in error_line(FAILED, "hash", "-d", str(workdir / "none"))
+    assert "no member is listening" in error_line(FAILED, "hash", "-d", str(workdir / "none"))
 
 
 def test_three_members(workdir: Path, start_node: StartNode) -> None:
@@ -88,7 +88,7 @@ def test_three_members(workdir: Path, start_node: StartNode) -> None:
     done = run("hash", "--timeout", "1", *trio.at(*NAMES))
     assert done.returncode == NOT_COMPARABLE
     assert done.stdout.splitlines()[-1].startswith(f"group trio: not comparable: {gone}. ")
-    assert "no node is listening at" in done.stderr
+    assert "no member is listening at" in done.stderr
     with Node(data_dir=workdir / "other", registry=None):
         said_ = error_line(USAGE, "hash", *trio.at(leader), "-d", str(workdir / "other"))
     assert said_ == "coord: These members belong to different groups: coord, trio"

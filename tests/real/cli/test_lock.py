@@ -209,9 +209,9 @@ def test_a_stopping_node_terminates_commands_first(
     assert is_gone(pid)
     assert journal.last(pid).what == "term"
     assert holder.wait() == 3
-    assert "the node is being stopped" in holder.errors
+    assert "the member is being stopped" in holder.errors
     assert waiter.wait() == 1
-    assert "the node is being stopped" in waiter.errors
+    assert "the member is being stopped" in waiter.errors
     assert {record.pid for record in journal.records()} == {pid}
 
 

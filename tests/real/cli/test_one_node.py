@@ -86,7 +86,7 @@ def test_watch_of_one_key(at: tuple[str, str]) -> None:
 
 def test_status_members_leader(at: tuple[str, str]) -> None:
     lines = output("status", *at).splitlines()
-    assert lines[0].startswith("group coord  leader node  quorum yes  commit ")
+    assert lines[0].startswith("group coord  Raft leader node  quorum yes  commit ")
     header, row = (line.split() for line in lines[1:])
     assert header == ["NAME", "ROLE", "TERM", "ALIVE", "MATCH", "LAG", "APPLIED", "HASH", "ADDRESS", "HEALTH"]
     assert row[:4] == ["node", "leader", "1", "yes"]
@@ -108,7 +108,7 @@ def test_the_node_may_be_named_by_the_environment(at: tuple[str, str]) -> None:
     assert output("leader", COORD_DATA_DIR=at[1]) == "node\n"
     assert output("leader", COORD_CONTROL=f"ipc://{at[1]}/control.sock", COORD_DATA_DIR="/nowhere") == "node\n"
     assert "not both" in error_line(2, "leader", *at, "--control", "ipc:///x")
-    assert "no node is listening at ipc:///nowhere/control.sock" in error_line(1, "leader", "-d", "/nowhere")
+    assert "no member is listening at ipc:///nowhere/control.sock" in error_line(1, "leader", "-d", "/nowhere")
 
 
 def test_a_closed_stdout_ends_a_watch_without_an_error_message(at: tuple[str, str]) -> None:

@@ -227,7 +227,7 @@ def test_a_lost_hold_kills_the_command_immediately(node: ScriptedNode, journal: 
 
 def test_a_stopping_node_terminates_the_command_first(node: ScriptedNode, journal: Journal, start: Start) -> None:
     started = start(journal.command(4))
-    node.send("ending", "the node is being stopped")
+    node.send("ending", "the member is being stopped")
     assert started.exit_code(node) == 4
     assert journal.last().what == "term"
 

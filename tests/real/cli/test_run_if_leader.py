@@ -117,7 +117,7 @@ def test_a_signal_cancels_the_campaign(at: tuple[str, str], journal: Journal, su
 
 
 def test_a_missing_node_is_an_error(workdir: Path) -> None:
-    assert "no node is listening" in error_line(1, "run-if-leader", "-d", str(workdir / "x"), "--", "true")
+    assert "no member is listening" in error_line(1, "run-if-leader", "-d", str(workdir / "x"), "--", "true")
 
 
 @pytest.mark.parametrize("option", [("--election", "x" * 250), ("--election", ""), ("--value", "x" * 5000)])

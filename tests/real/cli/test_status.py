@@ -101,7 +101,7 @@ def test_a_stopped_node_does_not_hide_the_others(trio: Trio) -> None:
 
     done = until(status_with_quorum, "a quorum of the others")
     assert done.returncode == 1
-    assert done.stderr.startswith(f"coord: no node is listening at ipc://{trio.path('c')}/control.sock")
+    assert done.stderr.startswith(f"coord: no member is listening at ipc://{trio.path('c')}/control.sock")
     assert [line.split()[0] for line in done.stdout.splitlines()[2:]] == ["group", "NAME", *NAMES]
 
 

@@ -116,14 +116,14 @@ def test_exit_codes_are_those_of_a_running_member(directory: Path) -> None:
     "command", ["get k --linearizable", "watch", "status", "leader", "job pause mail", "register get k", "txn ls"]
 )
 def test_commands_that_need_a_running_member_still_fail(directory: Path, command: str) -> None:
-    assert "no node is listening" in error_line(1, *command.split(), "-d", str(directory))
+    assert "no member is listening" in error_line(1, *command.split(), "-d", str(directory))
 
 
 def test_a_directory_without_a_group_is_an_error(workdir: Path) -> None:
     peers = {name: f"ipc://{workdir}/{name}.sock" for name in "abc"}
     start(workdir / "unfounded", bind=peers["a"], peers=peers).start().stop()
     for path in (workdir, workdir / "absent", workdir / "unfounded"):
-        assert "no node is listening" in error_line(1, "ls", "-d", str(path))
+        assert "no member is listening" in error_line(1, "ls", "-d", str(path))
     assert not (workdir / "absent").exists()
 
 

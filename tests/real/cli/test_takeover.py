@@ -60,7 +60,7 @@ def test_a_command_waits_for_the_next_worker(app, monkeypatch, command):
 
 def test_a_command_fails_if_no_worker_follows(app):
     app.worker.stop()
-    assert "no node is listening" in error_line(1, "get", "--linearizable", "k", "--timeout", "0.1", "-d", app.path)
+    assert "no member is listening" in error_line(1, "get", "--linearizable", "k", "--timeout", "0.1", "-d", app.path)
 
 
 def test_requests_that_had_no_effect_are_repeated(app):

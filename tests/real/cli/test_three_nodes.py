@@ -39,7 +39,7 @@ def test_one_group_through_all_its_members(trio: Trio) -> None:
 
     def settled() -> bool:
         lines = output("status", *trio.at(*NAMES)).splitlines()
-        if not lines[0].startswith(f"group trio  leader {leader}  quorum yes  commit "):
+        if not lines[0].startswith(f"group trio  Raft leader {leader}  quorum yes  commit "):
             return False  # a member that is still connecting is listed as a problem
         rows.update({row[0]: row for row in (line.split() for line in lines[2:])})
         return len({(row[2], row[6], row[7]) for row in rows.values()}) == 1
@@ -96,9 +96,9 @@ def test_leadership_is_handed_over(trio: Trio) -> None:
     before = history(trio, leader)
     text = error_line(4, "transfer", *trio.at(follower))
     assert text == (
-        f"coord: {follower!r} is not the leader, so it cannot transfer leadership. Run this command on {leader!r}."
+        f"coord: {follower!r} is not the Raft leader, so it cannot transfer leadership. Run this command on {leader!r}."
     )
-    assert output("transfer", follower, *trio.at(leader)) == f"{follower} is the leader\n"
+    assert output("transfer", follower, *trio.at(leader)) == f"{follower} is the Raft leader\n"
     assert trio.leader() == follower
     # After its own write, the old leader has also applied the new leader's first entry.
     output("put", "k", "v", *trio.at(leader))
@@ -131,10 +131,12 @@ def test_without_a_quorum_and_back(workdir: Path, start_node: StartNode) -> None
         assert trio.nodes[name].end(signal.SIGKILL) == -signal.SIGKILL
     until(lambda: trio.status(survivor)["leader"] is None, "the survivor reports no leader")
 
-    assert "has no known leader" in error_line(3, "get", "k", "--linearizable", "--timeout", "0.2", *trio.at(survivor))
+    assert "has no known Raft leader" in error_line(
+        3, "get", "k", "--linearizable", "--timeout", "0.2", *trio.at(survivor)
+    )
     assert "the request had no effect" in error_line(3, "put", "k", "lost", "--timeout", "0.2", *trio.at(survivor))
-    assert "does not know of a leader" in error_line(3, "leader", *trio.at(survivor))
-    assert "It does not know of a leader" in error_line(4, "transfer", *trio.at(survivor))
+    assert "does not know of a Raft leader" in error_line(3, "leader", *trio.at(survivor))
+    assert "It does not know of a Raft leader" in error_line(4, "transfer", *trio.at(survivor))
     status = output("status", *trio.at(survivor))
     assert status.startswith("quorum: ") and "quorum NO" in status
     # The local copy can still be read, but only on request.
@@ -174,4 +176,4 @@ def test_nodes_of_two_groups_are_not_compared(workdir: Path) -> None:
         coord.Node(data_dir=workdir / "two", group="two", registry=None),
     ):
         both = ("-d", str(workdir / "one"), "-d", str(workdir / "two"))
-        assert error_line(2, "status", *both) == "coord: The nodes are in different groups: one, two"
+        assert error_line(2, "status", *both) == "coord: The members are in different groups: one, two"

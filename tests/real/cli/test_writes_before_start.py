@@ -58,7 +58,7 @@ def test_a_write_does_not_run_a_member_of_a_larger_group(workdir):
     with a, b:
         a.config.put("flag", "old", timeout=MAX_WAIT)
     done = command(workdir / "a", "put", "flag", "new")
-    assert done.returncode and "no node is listening" in done.stderr
+    assert done.returncode and "no member is listening" in done.stderr
 
 
 def test_a_write_does_not_depend_on_the_member_of_another_command(directory):

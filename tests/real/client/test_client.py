@@ -487,7 +487,7 @@ def test_the_loss_of_the_quorum_is_reported(three: ClientGroup) -> None:
     three.stop(*(name for name in three.peers if name != keep))
     with pytest.raises((coord.Unavailable, coord.OutcomeUnknown)) as caught:
         client.config.put("k", 2, timeout=1.0)
-    assert "no known leader" in str(caught.value) or "not answered" in str(caught.value)
+    assert "no known Raft leader" in str(caught.value) or "not answered" in str(caught.value)
     with pytest.raises(coord.Unavailable):
         client.config.get("k", linearizable=True, timeout=0.5)
 

@@ -62,7 +62,7 @@ def test_the_problems_of_the_report_are_objects(here, other, prefix):
 
 @pytest.mark.not_on("single", "from_env")
 def test_why_not_raft_leader_names_the_leader(entry, here):
-    external = "the leader is an etcd server" if entry.is_etcd else "a group in PostgreSQL has no leader"
+    external = "the Raft leader is an etcd server" if entry.is_etcd else "a group in PostgreSQL has no Raft leader"
     until(lambda: here.health().why_not_raft_leader() in ([external] if entry.is_external else ["a leads", "b leads"]))
 
 

@@ -232,7 +232,7 @@ def test_members(create, tmp_path):
     with pytest.raises(coord.MembershipError, match="'new' is already a learner"):
         cluster.demote(name, timeout=MAX_WAIT)
     assert [each.name for each in cluster.members()] == ["c", "new"]
-    with pytest.raises(coord.Unavailable, match="already the leader"):
+    with pytest.raises(coord.Unavailable, match="already the Raft leader"):
         cluster.transfer_leadership(Odd("c"), MAX_WAIT)
     cluster.remove(name, timeout=MAX_WAIT)
     with pytest.raises(coord.MembershipError, match="'new'"):

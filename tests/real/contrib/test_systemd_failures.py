@@ -58,7 +58,7 @@ def test_a_member_is_not_ready_until_it_has_a_quorum(path, directory):
         with b:
             while "READY=1" not in (lines := receive(listener)):
                 pass
-    assert lines[1] in ("STATUS=a: leads its group", "STATUS=a: follows its leader")
+    assert lines[1] in ("STATUS=a: leads its group", "STATUS=a: follows its Raft leader")
 
 
 def test_each_reason_is_only_a_status_and_ready_is_sent_once(path, reason, node):

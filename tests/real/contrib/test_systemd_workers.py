@@ -95,7 +95,7 @@ def test_every_worker_reports_readiness_and_then_pings(directory, kind):
         ready = set()
         while len(ready) < 2:
             sender, lines = receive()
-            if "READY=1" in lines and any(re.search("leads its group|follows its leader", line) for line in lines):
+            if "READY=1" in lines and any(re.search("leads its group|follows its Raft leader", line) for line in lines):
                 ready.add(sender)
         await_pings(receive, 2, 3)
 

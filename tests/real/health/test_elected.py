@@ -66,7 +66,7 @@ def test_only_the_host_of_a_confirmed_leader_passes(harness, backend):
     command = second.start(*COMMAND, forked=True)
     until(lambda: check(second) == (200, "ok\n"), "the command leads")
     first.start("-c", HOOK, forked=True)
-    until(lambda: "is not running on this host" in check(first)[1])
+    until(lambda: "is not running on this machine" in check(first)[1])
 
     command.send_signal(signal.SIGTERM)
     until(lambda: check(first) == (200, "ok\n"), "the hook leads")

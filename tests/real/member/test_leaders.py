@@ -39,7 +39,10 @@ def test_all_members_report_each_change_of_leader_and_its_reason(
         assert known[2][1] == third.name and known[2][2]
         assert all(change.at is not None and began - 60 < change.at <= time.time() for change in node.cluster.history())
     logs.flush(MAX_WAIT)
-    why = f"{new.name} became leader in term {second.term}, replacing {first.name}: {first.name} handed leadership over"
+    why = (
+        f"{new.name} became Raft leader in term {second.term}, replacing {first.name}: {first.name} handed "
+        "leadership over"
+    )
     said = [record for record in caplog.records if record.getMessage().endswith(why)]
     assert {vars(record)["node"] for record in said} >= set(three.nodes)
     assert {(vars(record)["leader"], vars(record)["term"]) for record in said} == {(new.name, second.term)}

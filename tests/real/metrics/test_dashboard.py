@@ -206,7 +206,7 @@ def test_the_time_since_contact_with_the_leader_does_not_depend_on_a_members_clo
         series[of("coord_loop_last_turn_timestamp_seconds", node)] = last_turn
         series[of("coord_raft_leader_contact_timestamp_seconds", node)] = contact
     ages = {f'{{group="g",node="{node}"}}': age for node, age in (("behind", 1), ("ahead", 1), ("partitioned", 400))}
-    check(tmp_path, series, {("Time since contact with the leader", "{{group}}/{{node}}"): ages})
+    check(tmp_path, series, {("Time since contact with the Raft leader", "{{group}}/{{node}}"): ages})
 
 
 @needs_promtool

@@ -184,7 +184,7 @@ def test_commands_need_the_key(tmp_path):
             statistics = client.call("status", MAX_WAIT)["control"]
     assert statistics["served"] == 0
     assert statistics["dropped"] == 2
-    with pytest.raises(Unreachable, match="no node is listening"):
+    with pytest.raises(Unreachable, match="no member is listening"):
         ControlClient(control)
 
 

@@ -132,15 +132,15 @@ def test_a_read_only_client_observes_locks_and_elections(
     assert observer.config["k"] == 1
     refused("lock 'reports/nightly'", observer.lock("reports/nightly").acquire)
     refused("write 'k'", lambda: observer.config.put("k", 2))
-    refused("transfer leadership or change the membership", lambda: observer.cluster.remove("c"))
+    refused("transfer Raft leadership or change the membership", lambda: observer.cluster.remove("c"))
 
 
 def test_only_an_admin_changes_the_members(locked: SecureGroup, restricted_client: Callable[..., coord.Client]) -> None:
     usual, admin = restricted_client("usual", options=STEADY), restricted_client("admin", "admin", options=STEADY)
     usual.config["anything"] = 1
     assert [member.name for member in usual.cluster.members()] == ["a", "b", "c"]
-    refused("transfer leadership or change the membership", lambda: usual.cluster.remove("c"))
-    refused("transfer leadership", usual.cluster.transfer_leadership)
+    refused("transfer Raft leadership or change the membership", lambda: usual.cluster.remove("c"))
+    refused("transfer Raft leadership", usual.cluster.transfer_leadership)
     # Remove neither the leader, which handles the request, nor the member that forwards the response.
     leader = until(admin.cluster.leader, "the client knows the leader")
     name = next(name for name in "abc" if name not in (admin.home, leader))

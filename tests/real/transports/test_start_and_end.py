@@ -46,7 +46,7 @@ def test_a_port_in_use() -> None:
 
 
 def test_an_address_of_another_host() -> None:
-    assert "is not an address of this host" in start_error("tcp://192.0.2.1:7400")
+    assert "is not an address of this machine" in start_error("tcp://192.0.2.1:7400")
 
 
 @pytest.mark.parametrize("name", ["no-such-interface0", "no-such-host.invalid", "x" * 64 + ".invalid"])

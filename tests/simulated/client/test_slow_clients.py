@@ -192,7 +192,7 @@ def test_a_timeout_names_a_member_that_is_behind(site):
     for number in range(60):
         writer.client.config.put(f"key/{number}", bytes(65_000))
     writer.unwind()
-    with pytest.raises(coord.Unavailable, match="is behind its leader"):
+    with pytest.raises(coord.Unavailable, match="is behind its Raft leader"):
         site.config.get("key/59", linearizable=True)
 
 

@@ -53,7 +53,7 @@ def test_a_known_fault_is_named_with_the_whole_timeout(group, left):
 
 
 def test_a_short_timeout_of_the_caller_is_not_a_remainder(group):
-    with pytest.raises(coord.OutcomeUnknown, match=r"within 0\.001 s: leader '.' has not answered"):
+    with pytest.raises(coord.OutcomeUnknown, match=r"within 0\.001 s: Raft leader '.' has not answered"):
         group.followers()[0].config.put("k", 1, timeout=0.001)
 
 

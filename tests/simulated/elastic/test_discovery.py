@@ -110,7 +110,7 @@ def test_an_answer_that_keeps_changing_prevents_the_bootstrap():
 
 def test_too_few_hosts_wait():
     sim = ElasticSimulation(1)
-    assert_waits(sim, sim.deploy(2)[0], "lists 2 of the 3 expected hosts")
+    assert_waits(sim, sim.deploy(2)[0], "lists 2 of the 3 expected machines")
 
 
 def test_an_unlisted_process_does_not_bootstrap():
@@ -329,7 +329,7 @@ def test_spares_do_not_bootstrap_even_after_a_restart():
     for pod in spares:
         sim.restart(pod)
     new = sim.add_pod()
-    assert_waits(sim, spares[0], "this host has seen the group before", seconds=40)
+    assert_waits(sim, spares[0], "this machine has seen the group before", seconds=40)
     assert f"{spares[0].address}: has seen a group" in why(new)
     for pod in spares:
         sim.kill_pod(pod)

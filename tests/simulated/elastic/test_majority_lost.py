@@ -238,7 +238,7 @@ def test_a_reachable_member_with_a_leader_prevents_recovery_even_if_dns_omits_it
     alone = next(pod for pod in sim.running() if pod is not leader)
     alone.resolver.visible = [alone.address]
     sim.partition([alone], [leader])
-    assert_waits(sim, alone, "has a leader")
+    assert_waits(sim, alone, "has a Raft leader")
 
 
 def test_no_recovery_while_a_majority_runs(monkeypatch):

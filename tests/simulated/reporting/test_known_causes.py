@@ -74,7 +74,7 @@ def test_a_member_that_cannot_answer_its_leader_shows_the_error_while_it_lasts(s
     assert site.problems(host) == [f"critical: link: {host}"]
     assert NO_DNS in why_no_commit(site.facts(host))
     assert NO_DNS in why_not_ready(site.replica(host))
-    assert Facts(members=site.facts(host)).why_outdated == "This host cannot connect to its leader."
+    assert Facts(members=site.facts(host)).why_outdated == "This machine cannot connect to its Raft leader."
 
     signal(site, host, LOOKUP, site.leader, "")
     assert site.problems(host) == ["notice: unknown: g"]

@@ -156,7 +156,7 @@ _PLACES: list[tuple[str, Any, str, str]] = [
         "a change is asked for before the leader's first commit",
         membership_changes,
         "begin",
-        'return Verdict(0, "a leader change',
+        'return Verdict(0, "a Raft leader change',
     ),
     (
         "a change is asked for while another is under way",

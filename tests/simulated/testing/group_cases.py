@@ -254,7 +254,7 @@ class GroupCases:
         with pytest.raises(TimeoutError) as caught:
             group.leader(timeout=0.2)
         text = str(caught.value)
-        assert "Timed out after 0.2 s waiting for a leader" in text
+        assert "Timed out after 0.2 s waiting for a Raft leader" in text
         assert "a: it was killed" in text
         assert "b: paused" in text
         assert "cut: c -> b" in text

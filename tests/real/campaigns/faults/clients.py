@@ -26,7 +26,7 @@ TIMEOUTS = (0.4, 2.5)
 PAUSE_AFTER_REFUSAL = 0.02
 ROLE_SECONDS = 0.02
 DEFAULT_READER = "default reader"
-_ROLE = re.compile(r"(\S+) in term (\d+), leader (\S+):")
+_ROLE = re.compile(r"(\S+) in term (\d+), Raft leader (\S+):")
 
 
 class Clients:

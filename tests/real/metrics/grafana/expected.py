@@ -136,7 +136,7 @@ class Expected:
             "Members running": {"": exactly(3)},
             "Failure tolerance": {"": ONE},
             "Raft leader changes, last hour": {"": changes},
-            "Time since contact with the leader": dict.fromkeys(NODES, Range(0, 3)),
+            "Time since contact with the Raft leader": dict.fromkeys(NODES, Range(0, 3)),
             "Role": {f"{leader} leader": ONE} | {f"{node} follower": ONE for node in followers},
             "Term": dict.fromkeys(NODES, exactly(term)),
             "Raft elections": elections,

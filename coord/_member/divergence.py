@@ -36,7 +36,7 @@ class DivergenceCheck:
         self._compared = count
         problem = difference(replica.identity.name, replica.core.voters, replica.machine.hash_reports)
         if problem:
-            remedy = how_to_replace_data(replica.deployment, replica.identity.name)
+            remedy = how_to_replace_data(replica.deployment, replica.identity.name, replica.address)
             replica.fail(
                 StorageError(
                     f"This member diverged from the majority and stopped: {problem}. Replace the member. {remedy}"

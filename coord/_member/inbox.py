@@ -145,7 +145,7 @@ class Inbox:
         replica = self._replica
         membership = replica.core.membership
         if type(message) is Unknown and not same_cluster(sender, replica.identity):
-            self._refusals.on_foreign_refusal(sender, message.reason)
+            self._refusals.on_foreign_refusal(sender, message)
         elif sender.max_version < membership.protocol:
             reason = protocol.objection(membership.protocol, sender.max_version)
             replica.record_unknown_peer(sender)
@@ -181,6 +181,7 @@ class Inbox:
         elif isinstance(message, Introduction):
             self._joining.introduced(sender, message)
             self._referrals.answer(sender, message)
+            self._refusals.answer_unlisted(sender)
         elif isinstance(message, Referral):
             self._referrals.on_referral(sender, message)
         elif isinstance(message, SeedMessage):

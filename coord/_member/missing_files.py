@@ -26,7 +26,7 @@ def update_missing_files(replica: ReplicaState, check: FileCheck, path: str) -> 
     if len(missing) > _NAMES_MAX:
         missing[_NAMES_MAX:] = [f"and {len(missing) - _NAMES_MAX} more"]
     if missing and not replica.missing_files:
-        remedy = how_to_rescue_data(replica.deployment, name)
+        remedy = how_to_rescue_data(replica.deployment, name, replica.address)
         _log.error("%s: data_dir %s is incomplete. %s %s", name, path, describe_missing_files(name, missing), remedy)
     elif replica.missing_files and not missing:
         _log.info("%s: data_dir %s is complete again", name, path)

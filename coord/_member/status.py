@@ -172,7 +172,7 @@ class ReplicaStatus:
     def loading_error(self) -> Unavailable:
         """Return the error for a read that timed out while `is_loading` was true."""
         core = self._replica.core
-        why = "it is still catching up with its leader" if core.leader else self.why_no_leader()
+        why = "it is still catching up with the Raft leader" if core.leader else self.why_no_leader()
         why = self.leader_connection_error() or why
         return not_ready(
             f"Member {core.name!r} has no data yet: {self._refusals.reason or why}. Nothing was read. Retry, or "
@@ -203,7 +203,7 @@ class ReplicaStatus:
         """Return why this member cannot connect to the leader that it follows, or "". Any thread may call this."""
         leader = self._replica.core.leader or ""
         error = self._peer_monitor.connection_errors().get(leader)
-        return f"it cannot connect to its leader {leader}: {error}" if error else ""
+        return f"it cannot connect to its Raft leader {leader}: {error}" if error else ""
 
     def _refused_members(self) -> list[str]:
         """Return the members that are running, but with a data directory that this member does not accept."""
@@ -273,6 +273,13 @@ class ReplicaStatus:
         )
         if replica.is_short_of_space:
             facts["is_short_of_space"] = True
+        if cause := self._refusals.cause:
+            facts["refusal_cause"] = cause.kind
+            facts["refused_by"] = list(cause.members)
+        if not replica.seeds.voters and (addresses := self._joining.known_addresses()):
+            facts["addresses"] = addresses
+        if foreign := self._refusals.foreign_members():
+            facts["foreign_members"] = foreign
         return facts
 
     def poll_facts(self) -> GroupFacts:

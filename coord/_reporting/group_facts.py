@@ -7,6 +7,17 @@ RESTART_SECONDS = 300.0
 #: This many restarts are reported. A deployment and its rollback restart a host twice.
 RESTARTS_MIN = 3
 
+#: The causes of a refusal. The member's own group has a leader, and does not list the member's name.
+UNLISTED = "unlisted"
+#: Its own group expects another data directory.
+WRONG_DIRECTORY = "wrong directory"
+#: `coord recover` has replaced the group to which its data belongs.
+SUPERSEDED = "superseded"
+#: It has data, and its peers belong to another group of the same name.
+TWO_GROUPS = "two groups"
+#: Its peers belong to a group that is not known to have the same name.
+OTHER_GROUP = "other group"
+
 
 class LeaderFacts(TypedDict):
     """The leader's assessment. See `coord._member.assessments`."""
@@ -80,12 +91,19 @@ class GroupFacts(TypedDict):
     missing_files: list[str]
     #: By member to which this member has no connection: the error, or "" if none is known.
     disconnected: dict[str, str]
+    #: The addresses of a fixed group's members and configured peers, by name. Absent if none is known.
+    addresses: NotRequired[dict[str, str]]
+    #: The members that are running with the data of another group of this name. Absent if there are none.
+    foreign_members: NotRequired[list[str]]
     survey: SurveyFacts
     #: The remaining fields explain why there is no leader.
     why_no_leader: str
     lacks_majority: bool
     #: Why the group rejects this member, or "".
     refusal: str
+    #: One of the causes above, and the members that have given it. Absent without a refusal, and in 0.12.0.
+    refusal_cause: NotRequired[str]
+    refused_by: NotRequired[list[str]]
     #: Why handshakes fail with so many voters that the others are not a majority, or "".
     key_failure: str
     #: The members whose data directories this member refuses.

@@ -15,12 +15,12 @@ def survey_problems(member: str, survey: SurveyFacts) -> Iterator[Problem]:
     """Yield the problems in the survey of `member`."""
     for pair in sorted({tuple(sorted(cut)) for cut in survey["cuts"]}):
         names = " and ".join(pair)
-        text = f"The connection between members {names} fails, so they could not elect a new leader together."
-        remedy = "Check the network and the firewalls between their hosts, in both directions."
+        text = f"The connection between members {names} fails, so they could not elect a new Raft leader together."
+        remedy = "Check the network and the firewalls between their machines, in both directions."
         yield Problem("link", Subject("member", names), text, remedy)
     for name, count in sorted(survey["restarts"].items()):
         if count >= RESTARTS_MIN:
-            text = f"The application on its host has restarted {count} times in {duration_text(RESTART_SECONDS)}."
+            text = f"The application on its machine has restarted {count} times in {duration_text(RESTART_SECONDS)}."
             remedy = "Check why it exits, in its log and in that of its supervisor."
             yield Problem("member unstable", Subject("member", name), text, remedy)
     yield from _of_clocks({member: 0, **survey["clocks"]})
@@ -49,7 +49,7 @@ def _of_clocks(offsets: dict[str, int]) -> Iterator[Problem]:
         if 2 * len(others) >= len(offsets):
             ahead = offset - offsets[others[0]]
             text = (
-                f"Its host's clock is {duration_text(abs(ahead))} {'ahead of' if ahead > 0 else 'behind'} that of "
+                f"Its machine's clock is {duration_text(abs(ahead))} {'ahead of' if ahead > 0 else 'behind'} that of "
                 f"{others[0]}, so schedules can run at the wrong time."
             )
-            yield Problem("clock", Subject("member", name), text, "Synchronize the hosts' clocks with NTP.")
+            yield Problem("clock", Subject("member", name), text, "Synchronize the machines' clocks with NTP.")

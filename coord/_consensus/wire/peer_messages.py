@@ -19,6 +19,9 @@ NO_SESSION = 0
 SURVEY_TERM = 0
 SURVEY_ONLY = 0
 SURVEY_WITH_PROBES = 1
+#: No leader has this term. An `Unknown` message from another group has it if that group is fixed, has a leader, and
+#: does not list the receiver. See `coord._member.refusals`.
+UNLISTED_TERM = 0
 #: The silence in a `PeerRow` if the member has not answered on the current connection.
 NEVER_ANSWERED = 1 << 48
 

@@ -9,19 +9,19 @@ lazy from coord._consensus.advice import how_to_start_replacement
 lazy from coord.cli.cluster.ok_to_stop import ok_to_stop
 lazy from coord.cli.connection.selection import selected
 
-_ADD = """Run this on the host of any current member, not on the new host. Before or afterwards, start the new member
-with an empty directory:
+_ADD = """Run this on the machine of any current member, not on the new machine. Before or afterwards, start the new
+member with an empty directory:
 
   coord node --name NAME --bind ADDRESS --data-dir DIR --join --peers LIST
 
 LIST contains the current members and the new member. The new member becomes a voter once it has caught up."""
-_REMOVE = """A leader transfers leadership before it is removed. The member stops when it learns of its removal,
+_REMOVE = """The Raft leader hands over before it is removed. The member stops when it learns of its removal,
 and its data directory cannot be reused."""
 _REPLACE = """Use this if a member's disk was lost or erased. The member rejoins under the same name with an empty data
 directory, receives the group's data, and becomes a voter once it has caught up. Until then, the same number of other
 members is still needed for a quorum."""
-_OK_TO_STOP = """You can run this on any host of the group. It changes nothing, and does not reserve the right to stop,
-so restart one host at a time. It does not check your application.
+_OK_TO_STOP = """You can run this on any machine of the group. It changes nothing, and does not reserve the right to
+stop, so restart one machine at a time. It does not check your application.
 
 If the member is the Raft leader, the remaining voters must elect a successor, so the command also probes the links
 between them. It lists members without a probe result in a line "not checked:", and in the JSON key unchecked_links.
@@ -39,7 +39,7 @@ def add_parser(subparsers: Subparsers) -> None:
     changes = parser.add_subparsers(title="changes", metavar="CHANGE", required=True)
 
     add = _parser(changes, "add", "add a new member", _ADD)
-    add.add_argument("address", metavar="ADDRESS", help="the member's address: tcp://ADDRESS:PORT or ipc://PATH")
+    add.add_argument("address", metavar="ADDRESS", help="the member's address: tcp://HOST:PORT or ipc://PATH")
     add.add_argument(
         "--learner", action="store_true", help="add the member as a non-voting replica until you promote it"
     )
@@ -48,7 +48,7 @@ def add_parser(subparsers: Subparsers) -> None:
     remove = _parser(changes, "remove", "remove a member", _REMOVE)
     remove.add_argument("--force", action="store_true", help=_FORCE)
     replace = _parser(changes, "replace", "replace a member whose disk was lost", _REPLACE)
-    replace.add_argument("address", metavar="ADDRESS", help="the address of the replacement")
+    replace.add_argument("address", metavar="ADDRESS", help="the replacement's address: tcp://HOST:PORT or ipc://PATH")
     replace.add_argument("--force", action="store_true", help=_FORCE)
     check = _parser(changes, "ok-to-stop", "check that the group can commit without a member", _OK_TO_STOP)
     check.add_argument(

@@ -49,5 +49,8 @@ def test_a_learner_of_a_single_voter_can_be_replaced() -> None:
 
 
 def test_a_new_host_learns_where_to_run_the_command() -> None:
-    assert "`coord member add d ADDRESS` on the host of a current member" in how_to_add("d", "a", is_elastic=False)
-    assert "coord member" not in how_to_add("d", "a", is_elastic=True)
+    clause = how_to_add("d", BIND, "a", is_elastic=False)
+    assert f"`coord member add d {BIND}` on the machine of a current member" in clause
+    assert "add d 'tcp://[::1]:7400'`" in how_to_add("d", "tcp://[::1]:7400", "a", is_elastic=False)
+    assert "add d tcp://HOST:PORT`" in how_to_add("d", "", "a", is_elastic=False)
+    assert "coord member" not in how_to_add("d", BIND, "a", is_elastic=True)

@@ -154,7 +154,7 @@ def test_a_spare_routes_to_its_leading_worker_and_reports_an_outage(hosts: Hosts
     until(lambda: re.search(r'coord_problem\{.*kind="quorum".*\} 1', get(port, "metrics")[1]))
     assert run("status", "-d", str(hosts.directory / "s")).stdout.startswith("quorum: ")
     doctor = run("doctor", "--seconds", "0.1", "-o", "json", "-d", str(hosts.directory / "s"))
-    assert doctor.returncode == 1 and "This host is a spare, and no member" in doctor.stdout
+    assert doctor.returncode == 1 and "This machine is a spare, and no member" in doctor.stdout
 
 
 @pytest.mark.usefixtures("no_linger")

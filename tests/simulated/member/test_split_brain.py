@@ -8,6 +8,7 @@ from coord._backends.member_config import check_seeds
 from coord._consensus.raft.membership import ADD, REMOVE
 from coord._consensus.storage.offline import open_stopped
 from coord._member.membership_requests import MembershipRequest
+from coord._reporting.member_problems import member_problems
 from coord.errors import IdentityError
 from coord.options import Options
 from coord.testing.disk import DATA, SimDisk
@@ -71,9 +72,10 @@ class Machines(Simulation):
         stopped.close()
         return self
 
-    def change(self, at, kind, name):
+    def change(self, at, kind, name, address=""):
         answers, process = [], self.processes[at]
-        request = MembershipRequest(kind, name, address_of(name) if kind == ADD else "", False, False, answers.append)
+        address = address or (address_of(name) if kind == ADD else "")
+        request = MembershipRequest(kind, name, address, False, False, answers.append)
         process.calls.append(lambda: process.replica.membership_requests.begin(request))
         process.wake()
         self.run_until(lambda: answers, self.timeline.now + 60)
@@ -88,6 +90,10 @@ class Machines(Simulation):
         return "".join(
             name for name in self.names if self.live_process(name) and self.processes[name].replica.status.quorum_ok()
         )
+
+    def advice(self, name):
+        facts = self.processes[name].replica.status.facts()
+        return " ".join(problem.advice for problem in member_problems("g", facts))
 
     def refusing(self):
         return "".join(
@@ -234,6 +240,63 @@ def test_a_member_that_waits_to_be_added_does_not_answer_from_its_empty_copy():
     waiting = machines.processes["b"]
     assert waiting.replica.status.is_loading(waiting.local())
     assert "coord member add" in waiting.replica.refusals.from_other_groups["a"]
+
+
+def recovered_on_c():
+    return Machines().up("abc", "abc").expect("abc").down("ab").recover("c").up("c", "abc").expect("c")
+
+
+@pytest.mark.parametrize("join", [False, True], ids=["bootstraps", "joins"])
+@pytest.mark.parametrize(("name", "peers"), [("a", "abc"), ("d", "cd")], ids=["rebuilt", "new"])
+def test_an_unlisted_member_gets_the_command_that_adds_it(name, peers, join, caplog):
+    machines = recovered_on_c().wipe(name).up(name, peers, join=join).wait(10)
+    command = f"`coord member add {name} {address_of(name)}` on the machine of a current member, such as c"
+    advice = machines.advice(name)
+    assert command in advice and "member replace" not in advice and "HOST" not in advice
+    assert sum(command in line for line in caplog.messages) == 1
+    machines.change("c", ADD, name).expect("".join(sorted(name + "c")))
+    assert "member add" not in machines.advice(name)
+
+
+def test_a_member_that_was_added_at_a_wrong_address_is_not_sent_to_add_it_again():
+    machines = recovered_on_c().up("d", "cd", join=True).wait(10)
+    machines.change("c", ADD, "d", address_of("e")).wait(10)
+    assert "member add" not in machines.advice("d") and "is waiting for 'd' to join" in machines.advice("d")
+
+
+def test_a_listed_member_without_its_data_gets_the_command_that_replaces_it():
+    machines = Machines().up("abc", "abc").expect("abc").wipe("a").up("a", "abc").expect("bc").wait(10)
+    advice = machines.advice("a")
+    assert f"`coord member replace a {address_of('a')}`" in advice and "member add" not in advice
+
+
+def test_a_first_start_that_waits_for_its_peers_says_when_to_remove_the_shortcut():
+    advice = Machines().up("ab", "abc").down("b").wait(10).advice("a")
+    assert "COORD_EXPECT" in advice and "Remove that setting once the group has started" in advice
+    assert "member add" not in advice
+
+
+def test_neither_of_two_groups_with_the_same_members_advises_discarding_data():
+    machines = Machines().up("abc", "abc").expect("abc").down("a").wipe("bc").up("bc", "abc").expect("bc")
+    machines.up("a", "abc").expect("bc").wait(10)
+    leader = next(name for name in "bc" if machines.processes[name].replica.core.leading)
+    for name in "a", leader:
+        advice = machines.advice(name)
+        assert "there are two groups" in advice and '"Two groups" in docs/operations/recovery.md' in advice
+        assert "member replace" not in advice and "original data" not in advice
+
+
+@pytest.mark.parametrize("has_run", [False, True], ids=["restarted", "partitioned"])
+def test_data_that_a_recovery_has_superseded_is_not_a_second_group(has_run):
+    machines = Machines().up("abc", "abc").expect("abc")
+    machines.cut(between("a", "bc"))
+    machines.down("b").recover("c").up("c", "abc").expect("c").wipe("b").up("b", "abc", join=True)
+    machines.change("c", ADD, "b").expect("bc").heal()
+    if not has_run:
+        machines.up("a", "abc")
+    advice = machines.wait(10).advice("a")
+    assert "`coord recover` has moved" in advice and f"`coord member add a {address_of('a')}`" in advice
+    assert "two groups" not in advice and "member replace" not in advice
 
 
 def test_a_complete_group_probes_nobody():

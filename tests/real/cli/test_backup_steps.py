@@ -1,25 +1,21 @@
 """Runs the manual's steps for backing up and restoring the README's deployment."""
 
 import re
-import shlex
-import subprocess
-import sys
 
 import pytest
 
 import coord
-from support.checkout import ROOT
 from support.node_group import STEADY
+from support.pages import read, run_shell
 from support.ports import free_addresses
 from support.slow import slow_after
-from support.waiting import LONG_WAIT
 
 
 def follow(heading, directory):
-    page = (ROOT / "docs/operations/recovery.md").read_text()
-    steps = re.search(r"```sh\n(.*?)```", page.partition(f"## {heading}\n")[2], re.DOTALL)[1]
-    command = f'coord() {{ {shlex.quote(sys.executable)} -m coord "$@"; }}'
-    subprocess.run(["sh", "-ec", f"{command}\n{steps}"], cwd=directory, check=True, timeout=LONG_WAIT)
+    """Run the commands that act on the data. `contrib/test_runbook.py` runs the whole procedure."""
+    section = read("recovery").partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+    steps = re.findall(r"(?m)^ *(coord snapshot .*|\[ .* mv .*)", section)
+    run_shell("\n".join(["export COORD_DATA_DIR=$PWD/shared", *steps]), directory)
 
 
 @pytest.mark.parametrize("is_default", slow_after(1, [True, False]), ids=["default", "named and bound"])
@@ -37,7 +33,7 @@ def test_the_application_continues_from_its_backup(tmp_path, is_default):
         follow("Taking a backup", tmp_path)
         here.config["mode"] = "lost"
         token = report(here, "tuesday")
-    follow("Restoring from a backup", tmp_path)
+    follow("A restore on one machine", tmp_path)
     with coord.from_env(**settings) as here:
         assert here.config["mode"] == "saved"
         assert report(here, "monday") is None

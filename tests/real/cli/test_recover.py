@@ -8,7 +8,7 @@ import shutil
 import subprocess
 import sys
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from hashlib import sha256
 from pathlib import Path
 
@@ -31,19 +31,15 @@ from simulated.storage.crash_workload import CHANGING
 from support.command_line import (
     NAMES,
     QUICK,
-    Process,
     StartNode,
     Trio,
     environment,
     error_line,
-    in_parallel,
     output,
     parsed,
     run,
 )
 from support.disk_faults import content_hash, crash_subsets
-from support.pages import blocks, read, run_shell
-from support.ports import free_port
 from support.storage_builders import PATH, appended, batch, counter_mint, fresh_storage, put, take_snapshot, voted
 from support.waiting import MAX_WAIT, until
 
@@ -449,66 +445,3 @@ def test_unusable_directories_are_rejected(workdir: Path, start_node: StartNode)
 def contents(directory: str) -> list[tuple[str, int]]:
     """Return the names and sizes of the files, except for LOCK, which holds the id of the last process to open it."""
     return sorted((path.name, path.stat().st_size) for path in Path(directory).iterdir() if path.name != "LOCK")
-
-
-# The documentation.
-
-DOCUMENT = read("recovery")
-
-
-@pytest.mark.slow
-def test_the_commands_of_the_documentation_run_in_its_order(workdir: Path, start_node: StartNode) -> None:
-    # test_backup_steps.py runs the restore on one machine.
-    save, compare, recover, grow, _, restore = blocks(DOCUMENT, "sh")
-    addresses = {name: f"tcp://127.0.0.1:{free_port()}" for name in NAMES}
-    peers = ",".join(f"{name}={address}" for name, address in addresses.items())
-    documented = {name: f"tcp://10.0.0.{number}:7400" for number, name in enumerate(NAMES, 1)}
-    assert all(documented[name] in restore for name in NAMES)
-
-    def start(name: str, directory: str, *more: str) -> Process:
-        return start_node(
-            *more,
-            *("--name", name, "--bind", addresses[name], "--peers", peers, "--group", "orders"),
-            *("--data-dir", str(workdir / directory / name)),
-            COORD_OPTIONS=QUICK,
-        )
-
-    def do(block: str) -> str:
-        for name in NAMES:
-            block = block.replace(documented[name], addresses[name])
-        return run_shell(block, workdir)
-
-    def start_all(directory: str, names: Sequence[str] = NAMES, *more: str) -> list[Process]:
-        nodes: list[Process] = []
-        in_parallel(*(lambda name=name: nodes.append(start(name, directory, *more)) for name in names))
-        return nodes
-
-    nodes = start_all("data")
-    at_c = ("--data-dir", str(workdir / "data" / "c"))
-    wait_for_leader(*at_c)
-    output("put", "k", "v", *at_c)
-    assert "confirmed by a quorum" in do(save.replace("-d shared", "-d data/c"))
-    assert do(compare).endswith("group orders: equal\n")
-    # The read makes sure that c knows that all its entries are committed.
-    output("get", "k", "--linearizable", *at_c)
-    for node in nodes:
-        node.end()
-
-    assert "done: c is a single-member group" in do(recover)
-    alone = start("c", "data")
-    assert wait_for_leader(*at_c) == "c"
-    assert output("get", "k", "--linearizable", *at_c) == "v\n"
-    nodes = start_all("grown", ("a", "b"), "--join")
-    assert do(grow).splitlines() == ["add a: done", "add b: done"]
-    at_b = ("--data-dir", str(workdir / "grown" / "b"))
-    until(lambda: [m["voter"] for m in parsed("members", *at_b)] == [True, True, True], "three voters")
-    assert output("get", "k", "--linearizable", *at_b) == "v\n"
-    for node in (*nodes, alone):
-        node.end()
-
-    assert do(restore).count("attempt 1: ") == 3
-    start_all("new")
-    at_a = ("--data-dir", str(workdir / "new" / "a"))
-    wait_for_leader(*at_a)
-    assert output("get", "k", "--linearizable", *at_a) == "v\n"
-    assert len(parsed("members", *at_a)) == 3

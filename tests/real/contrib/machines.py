@@ -43,9 +43,9 @@ def unit_variables(hostname: str) -> dict[str, str]:
 class Machines:
     """Starts the machines with the numbers 1 to 3, at 127.0.0.1 to 127.0.0.3."""
 
-    def __init__(self, directory: Path, running: ExitStack) -> None:
+    def __init__(self, directory: Path, running: ExitStack, app: str = APP) -> None:
         addresses = free_addresses()
-        self._directory, self._running = directory, running
+        self._directory, self._running, self._app = directory, running, app
         self._ports = {port: next(addresses).rpartition(":")[2] for port in ("7400", "9464")}
         run_shell(KEY, directory)
         assert PAGE.count("$(tail -n 1 orders.key)") == 2
@@ -57,7 +57,7 @@ class Machines:
         """Start a machine's server. A machine that has run before keeps its data."""
         place = self._directory / str(number)
         place.mkdir(exist_ok=True)
-        (place / "app.py").write_text(APP)
+        (place / "app.py").write_text(self._app)
         variables = {
             **{name: self.localize(value, number) for name, value in variables.items()},
             "COORD_SECRET": self._secret,

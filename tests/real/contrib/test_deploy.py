@@ -1,6 +1,5 @@
 """fixed-machines.md: the systemd unit, run as three machines. The tests in `k8s` cover the StatefulSet."""
 
-import json
 import re
 import shutil
 import socket
@@ -14,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from real.contrib.machines import RESTART, SAVE, UNIT, Machines, unit_command, unit_setting, unit_variables
-from support.pages import blocks, read, run_shell, shell_variables
+from support.pages import run_shell, shell_variables
 from support.server import Server
 from support.waiting import MAX_WAIT, until
 
@@ -54,7 +53,7 @@ def test_three_hosts_with_systemd(machines: Machines, directory: Path) -> None:
     assert unit_setting("StateDirectory") == "orders"
     assert variables["COORD_DATA_DIR"] == "/var/lib/orders"
     assert [server.get() for server in servers] == [1, 2, 3]
-    save = SAVE.replace("shared", str(directory / "1" / "state"))
+    save = f"COORD_DATA_DIR=1/state {SAVE}"
     assert "confirmed by a quorum" in run_shell(save, directory)
     check_failover(servers)
 
@@ -79,11 +78,6 @@ def await_ready(machines: Machines, number: int) -> None:
         return False
 
     until(is_ready, f"machine {number} is ready")
-
-
-def await_voters(directory: Path, number: int) -> None:
-    command = f"coord members -d {number}/state -o json"
-    until(lambda: [row["voter"] for row in json.loads(run_shell(command, directory))] == [True] * 3, "three voters")
 
 
 @pytest.mark.slow
@@ -118,56 +112,6 @@ def test_the_rolling_restart_keeps_a_quorum(machines: Machines, directory: Path)
     assert servers[2].stop() == 0
     until(lambda: "member down: web-3" in run_shell("coord status -d 1/state || true", directory), "the problem")
     assert restart_all(script.replace("--wait 5m", "--wait 1s")) == ([], "The restart has stopped at web-1.")
-
-
-@pytest.mark.slow
-def test_a_dead_machine_is_replaced(machines: Machines, directory: Path) -> None:
-    (command,) = re.findall(r"coord member replace .*", read("members"))
-    first, second, dead = start_group(machines)
-    assert dead.stop() == 0
-    run_shell(machines.localize(command, 1).replace(" c ", " web-3 ").replace("/var/lib/orders", "1/state"), directory)
-    peers = "web-1=tcp://10.0.0.1:7400,web-2=tcp://10.0.0.2:7400,web-3=tcp://10.0.0.9:7400"
-    new = start_host(machines, 9, COORD_NAME="web-3", COORD_PEERS=peers, COORD_JOIN="1")
-    await_ready(machines, 9)
-    await_voters(directory, 1)
-    check_failover([first, second, new])
-
-
-@pytest.mark.slow
-def test_the_application_survives_a_recovery_and_a_restore(machines: Machines, directory: Path) -> None:
-    _, compare, recover, grow, _, restore = blocks(read("recovery"), "sh")
-
-    def follow(block: str) -> str:
-        for number, name in enumerate("abc", 1):
-            block = re.sub(rf"(data|new)/{name}\b", f"{number}/state", block)
-            block = re.sub(rf"(?<=[ =,]){name}(?=[ =])", f"web-{number}", block)
-        return run_shell(machines.localize(block, 1), directory)
-
-    def lose(servers: list[Server], *disks: int) -> None:
-        assert [server.stop() for server in servers] == [0] * 3
-        for number in disks:
-            shutil.rmtree(directory / str(number) / "state")
-
-    servers = start_group(machines)
-    run_shell(SAVE.replace("shared", "3/state"), directory)
-    assert follow(compare).endswith("group orders: equal\n")
-    lose(servers, 1, 2)
-
-    follow(recover)
-    survivor = start_host(machines, 3)
-    await_ready(machines, 3)
-    assert survivor.get() == 4
-    servers = [start_host(machines, number, COORD_JOIN="1") for number in (1, 2)]
-    follow(grow)
-    await_voters(directory, 3)
-    assert [server.get() for server in servers] == [5, 6]
-    lose([*servers, survivor], 1, 2, 3)
-
-    follow(restore)
-    servers = [start_host(machines, number) for number in (1, 2, 3)]
-    for number in 1, 2, 3:
-        await_ready(machines, number)
-    assert [server.get() for server in servers] == [4, 5, 6]
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="no systemd here")

@@ -159,6 +159,7 @@ class Applier:
             changed = self._snapshots.drop_changes()
         eventful, self._published = self._published != self._machine.complex_commands, self._machine.complex_commands
         if eventful:
+            self._requests.closure.record(is_closed=self._machine.move.destination is not None)
             was_open = self._own.is_open
             self._own.applied()
             if self._own.is_open and not was_open:

@@ -29,6 +29,8 @@ def welcome(replica: ReplicaState, joining: Joining, group_hash: int, state: str
         settings["ttl_max"] = min(own, replica.machine.locks.gate.ttl_max or own)
     if replica.machine.move.destination:
         settings["moved"] = 1
+        # A member of 0.12.0 sends only "moved", and does not retract it when it reopens before the handover.
+        settings["closed"] = 1
     if replica.machine.move.stage == HANDED_OVER:
         settings["handed_over"] = 1
     members = [] if state == OTHER_GROUP else members_of(replica, joining)

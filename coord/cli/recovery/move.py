@@ -13,7 +13,8 @@ import argparse
 import os
 import re
 import time
-from contextlib import AbstractContextManager, closing, nullcontext
+from contextlib import AbstractContextManager, closing, nullcontext, suppress
+from typing import Any
 
 from coord._backends.control.errors import TIMEOUT, USAGE, CommandError, exit_code
 from coord.cli.flags import add_node_arguments, add_timeout, seconds
@@ -25,6 +26,7 @@ lazy from coord._backends.settings import merge
 lazy from coord._backends.stores import is_postgres_url
 lazy from coord._consensus.machine.commands import CLOSED, HANDED_OVER, OPEN
 lazy from coord._consensus.machine.move import MoveProgress
+lazy from coord._consensus.names import is_shard_lock, shown_lock
 lazy from coord._consensus.storage.directory import is_locked
 lazy from coord._platform.clock import clock
 lazy from coord.cli.connection.selection import selected
@@ -35,14 +37,22 @@ lazy from coord.cli.recovery.register_use import may_have_registers
 
 #: Seconds between checks for remaining holds.
 _POLL_SECONDS = 0.5
+#: The most locks that a message names.
+_NAMED_MAX = 10
+_WHO_STOPS = (
+    "Leader functions and shard functions are asked to stop, and jobs finish their runs. A leader is not asked if it "
+    "refuses transfers, as in lead(), or if its process or its member runs coord 0.12.0. Stop the process of such a "
+    "leader, and of any other holder that keeps its lock"
+)
 
 
 def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser(
         "move",
         help="close the group and migrate its data to PostgreSQL or etcd",
-        description="Close the group to writes and lock grants, wait until all locks are released, and copy its data "
-        "to PostgreSQL or etcd. An interrupted move can be repeated or undone.",
+        description="Close the group to writes and lock grants, ask its leader functions and shard functions to stop, "
+        "wait until all locks are released, and copy its data to PostgreSQL or etcd. An interrupted move can be "
+        "repeated or undone.",
         epilog="With -o json, the output has `group` and `to`, which is null after an undo.",
     )
     parser.add_argument(
@@ -172,13 +182,35 @@ class _Mover:
 
     def _await_holds(self) -> None:
         deadline, reported = clock() + self._args.wait, ""
-        while self._seen.attempt == self._attempt and (awaited := _awaited(self._seen)):
+        while self._seen.attempt == self._attempt and (awaited := self._awaited()):
             if clock() >= deadline:
-                raise CommandError(f"Timed out after {self._args.wait:g} s waiting for {awaited}", TIMEOUT)
+                raise CommandError(
+                    f"Timed out after {self._args.wait:g} s waiting for {awaited}. {_WHO_STOPS}", TIMEOUT
+                )
             if awaited != reported:
-                complain(f"the group is closed; waiting for {(reported := awaited)}")
+                complain(f"the group is closed; waiting for {awaited}{'' if reported else f'. {_WHO_STOPS}.'}")
+                reported = awaited
             time.sleep(_POLL_SECONDS)
             self._seen = self._query()
+
+    def _awaited(self) -> str:
+        """Return a description of the locks and transactions that delay the copy, or "" if there are none."""
+        parts = []
+        if self._seen.locks:
+            parts.append(self._named_locks() or f"{self._seen.locks} of the group's locks (coord lock ls)")
+        if self._seen.transactions:
+            parts.append(f"{self._seen.transactions} of the group's transactions (coord txn ls)")
+        return " and ".join(parts)
+
+    def _named_locks(self) -> str:
+        """Return the locks with their holders, or "" if they have just been released or cannot be listed."""
+        locks = []
+        with suppress(CommandError), selected(self._args).connect() as client:
+            locks = client.rows("locks", prefix="")
+        # A few workers can have hundreds of shard items, which must not hide the other holders.
+        locks.sort(key=lambda lock: is_shard_lock(lock["name"]))
+        more = f" and {len(locks) - _NAMED_MAX} more (coord lock ls)" if len(locks) > _NAMED_MAX else ""
+        return printable(", ".join(map(_describe, locks[:_NAMED_MAX]))) + more
 
     def undo(self) -> None:
         while self._seen.attempt == self._attempt:
@@ -245,6 +277,7 @@ class _Mover:
         return EtcdTarget(address, self.group, self._args)
 
 
-def _awaited(seen: MoveProgress) -> str:
-    counts = (seen.locks, "locks and elections (coord lock ls)"), (seen.transactions, "transactions (coord txn ls)")
-    return " and ".join(f"{count} of the group's {what}" for count, what in counts if count)
+def _describe(lock: dict[str, Any]) -> str:
+    owners = ", ".join(dict.fromkeys(holder["owner"] for holder in lock["holders"]))
+    state = f"held by {owners}" if owners else "in its lock-delay" if lock["delayed_s"] else "without a holder"
+    return f"lock {shown_lock(lock['name'])} ({state})"

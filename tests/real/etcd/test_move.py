@@ -261,6 +261,18 @@ def test_waiters_get_moved_and_holders_keep_their_locks(old, as_client):
         old.new()
 
 
+def test_a_move_through_endpoints_ends_the_term_of_a_remote_leader(old):
+    terms = []
+    old.client().on_leader(lambda leadership: terms.append(leadership) or leadership.stopping.wait())
+    until(lambda: terms, "the leader function runs")
+    with old.node.lock("l"):
+        move = "move", "--to", old.etcd.address, "--timeout=60", "--endpoints", old.address, "--group", old.group
+        assert "lock 'l' (held by a)" in run_forked(*move, "--wait=0").stderr
+    assert run_forked(*move, "--wait=60").returncode == 0
+    assert terms[0].stopping.is_set()
+    old.check_moved()
+
+
 def test_a_job_that_is_running_when_the_old_group_closes_is_not_repeated(old):
     def job():
         moving = pool.submit(old.move)

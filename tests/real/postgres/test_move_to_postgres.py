@@ -1,5 +1,6 @@
 """`coord move` from an embedded group to PostgreSQL. At no time may both groups accept writes."""
 
+import asyncio
 import itertools
 import secrets
 import subprocess
@@ -8,16 +9,19 @@ import tempfile
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
+from functools import partial
 from unittest import mock
 
 import pytest
 
 import coord
+import coord.aio
 from coord._backends.control.client import ControlClient
 from coord._backends.postgres.direct import Database
+from coord._consensus.wire.owner_names import shown
 from coord._features.elections.campaign import Campaign
 from coord.cli.recovery.move_postgres import PostgresTarget
-from support.command_line import error_line, parsed, run, run_forked, run_process
+from support.command_line import Process, error_line, parsed, run, run_forked, run_process
 from support.node_group import STEADY
 from support.schedule_sets import check_items, store_items
 from support.waiting import MAX_WAIT, until
@@ -155,6 +159,92 @@ def test_a_worker_with_the_address_waits_until_the_old_holder_is_done(old, caplo
         assert old.move().returncode == 0
         assert early.result(MAX_WAIT).config["k"] == old.value
     until(lambda: "PostgreSQL is available" in caplog.text, "the end of the problem to be logged at the same level")
+
+
+def test_leaders_and_shards_stop_before_the_copy_and_start_again_after_an_undo(old):
+    running, may_end = set(), threading.Event()
+
+    def work(name, leadership):
+        running.add(name)
+        leadership.stopping.wait()
+        may_end.wait(MAX_WAIT)
+        running.remove(name)
+
+    async def async_work(name, leadership):
+        running.add(name)
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await asyncio.to_thread(may_end.wait, MAX_WAIT)
+            running.remove(name)
+
+    def operate():
+        until(lambda: len(running) == 6, "all functions run")
+        with ExitStack() as stack:
+            stack.callback(may_end.set)
+            error = error_line(5, "move", "--to", old.url, "-d", old.directory, "--wait=0")
+            assert f"lock 'election:attached' (held by {shown(attached._caller.owner)})" in error
+            assert len(running) == 6 and not old.has_arrived()
+        until(lambda: not running, "all cleanups have ended")
+        assert old.move("--undo").returncode == 0
+        until(lambda: len(running) == 6, "all functions run again")
+        assert old.move("--wait=60").returncode == 0
+        assert not running
+
+    async def main():
+        here = coord.aio.Coordinator(attached)
+
+        @here.on_leader
+        async def lead(leadership):
+            await async_work("async leader", leadership)
+
+        @here.shards("async", count=1).on_assigned
+        async def own(shard):
+            await async_work("async shard", shard)
+
+        await asyncio.to_thread(operate)
+
+    attached = old.start()
+    for name, one in ("member", old.node), ("attached", attached):
+        election = one.election(name)
+        election.on_elected(partial(work, f"leader {name}"))
+        election.volunteer()
+        one.shards(name, count=1).on_assigned(partial(work, f"shard {name}"))
+    asyncio.run(main())
+    old.check_moved()
+
+
+def test_a_running_job_of_the_leader_is_awaited_and_not_repeated(old):
+    terms = []
+    old.node.on_leader(lambda leadership: terms.append(leadership) or leadership.stopping.wait())
+    until(lambda: terms, "the leader function runs")
+
+    @old.node.once("report", key="today")
+    @old.node.leader_only("leader")
+    def job():
+        moving = pool.submit(old.move, "--wait=60")
+        # On another thread, because a job that sees `stopping` may have returned early, and so does not count.
+        assert pool.submit(terms[0].stopping.wait, MAX_WAIT).result()
+        assert not old.has_arrived()
+        return moving
+
+    with ThreadPoolExecutor(2) as pool:
+        assert job().result(MAX_WAIT).returncode == 0
+    assert old.new().once("report", key="today")(lambda: None).run().outcome == "done"
+
+
+@pytest.mark.slow
+def test_run_if_leader_ends_its_command_and_starts_it_again_after_an_undo(old):
+    program = "import signal; print('runs', flush=True); signal.pause()"
+    command = Process("run-if-leader", "-d", old.directory, "--", sys.executable, "-c", program)
+    old.callback(command.end)
+    command.wait_for("runs")
+    with old.node.lock("l"):
+        assert old.move("--wait=0").returncode == 5
+        until(lambda: old.url in command.errors, "the command's campaign is refused")
+    assert old.move("--undo").returncode == 0
+    command.wait_until(lambda lines: lines.count("runs") == 2)
+    assert old.move("--wait=60").returncode == 0
 
 
 def test_a_group_that_a_worker_has_created_is_refused_with_a_remedy_that_works(old, postgres):

@@ -49,7 +49,9 @@ class Worker(Reconciler):
         self._loop, self._id = loop, caller.owner
         self._key = keys.worker_prefix(settings.name, settings.layout) + self._id
         self._value = keys.encode_worker(settings.layout)
-        self._planner = Planner(caller, loop, settings, partial(self._advance_soon, loop))
+        self._replan = partial(self._advance_soon, loop)
+        self._planner = Planner(caller, loop, settings, self._replan)
+        self._closure = loop.local.requests.closure
         self._candidates: dict[Item, ItemCandidate] = {}
         #: The plan, and the revisions of the keys that it was read from.
         self._stored: StoredPlan | None = None
@@ -64,6 +66,7 @@ class Worker(Reconciler):
         self._workers = WORKERS.get(caller)
         self._workers.append(self)
         loop.post(partial(caller.serving.add, self, loop))
+        loop.post(partial(self._closure.watchers.append, self._replan))
         self._wake(loop)
 
     def serving_changed(self) -> None:
@@ -144,8 +147,10 @@ class Worker(Reconciler):
         active = self._caller.serving.active and not self._closed
         # A record of an older session does not count: it is about to be deleted.
         registered = (record := store.get(self._key)) is not None and record.session == session
-        self._assign(session if active and registered else None)
-        self._planner.campaign.apply_wanted(active)
+        # `coord move` waits for all locks. The worker stays registered, so that it gets its items back after an undo.
+        may_own = active and not self._closure.is_closed
+        self._assign(session if may_own and registered else None)
+        self._planner.campaign.apply_wanted(may_own)
         command = self._planner.next_command(store, self._stored)
         replaced = self._closed and any(other._key == self._key and not other._closed for other in self._workers)
         self._idle = self._closed and (replaced or not registered)
@@ -166,7 +171,7 @@ class Worker(Reconciler):
     def _assign(self, session: int | None) -> None:
         """Request the locks of the items assigned to this worker, and give up all other locks.
 
-        `session` is None if the worker is not registered.
+        `session` is None if the worker is not registered, or the group is closed.
         """
         stored, items = self._stored, {}
         self._admitted = None
@@ -197,6 +202,7 @@ class Worker(Reconciler):
         if self._closed and self._idle and not self._candidates and self in self._workers:
             self._workers.remove(self)
             self._caller.serving.discard(self)
+            self._closure.watchers.remove(self._replan)
             self.starter.close()
 
     def _begin(self, loop: Loop) -> None:

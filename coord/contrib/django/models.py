@@ -24,7 +24,7 @@ class Dashboard(models.Model):  # type: ignore[misc]
         base_manager_name = "objects"
         default_permissions = ()
         permissions = (
-            ("view_dashboard", "Can view the dashboard, including tracebacks"),
+            ("view_dashboard", "Can view coord's admin page, including tracebacks"),
             ("operate_jobs", "Can pause, resume, run and cancel jobs"),
             ("edit_settings", "Can view and edit settings"),
         )

@@ -40,6 +40,13 @@ _CONNECTIONS = {
 }
 
 GRANT_SCHEMA = "Have an administrator run the SQL that `coord schema --role {role}` prints."
+#: `--clean` removes the functions and any remaining table. A process cannot start an empty group meanwhile.
+RESTORE_TABLES = (
+    "If a restore is running, wait for it. To restore the tables from a dump, run "
+    '`pg_restore --clean --if-exists --single-transaction --schema=coord --dbname "$ADMIN_URL" FILE`. '
+    "To start empty instead, which discards all groups in this database, stop the application, run "
+    """`psql "$ADMIN_URL" -c 'DROP SCHEMA coord CASCADE'`{then}, and start the application."""
+)
 MAKE_WRITABLE = (
     "If it is a standby, use the address of the primary. Otherwise, turn off default_transaction_read_only for the "
     "server, the database and the role. Some providers turn that setting on when the disk is nearly full."
@@ -91,7 +98,7 @@ ETCD_SPACE = (
 #: OpenSSL's codes for a certificate that no trusted issuer has signed.
 _UNKNOWN_ISSUER = 2, 7, 18, 19, 20, 21
 
-_ALL = [START_NODE, _FOREIGN_SCHEMA, ETCD_LOGIN, ETCD_PERMISSION, ETCD_SPACE]
+_ALL = [START_NODE, RESTORE_TABLES, _FOREIGN_SCHEMA, ETCD_LOGIN, ETCD_PERMISSION, ETCD_SPACE]
 _ALL += [*_FILES.values(), *_SQLSTATES.values(), *_REFUSED_LOGINS.values(), *_FAILED_LOGINS.values()]
 
 

@@ -7,12 +7,14 @@ import psycopg
 from coord._backends.postgres import schema
 from coord._backends.postgres.address import Address
 from coord._backends.postgres.dialing import Dialed
+from coord._text.remedies import RESTORE_TABLES, as_reason
 from coord.errors import ConfigurationError, IdentityError, Unavailable
 
 _IS_RESTORING = """SELECT EXISTS (
     SELECT FROM pg_stat_activity WHERE datname = current_database() AND application_name = 'pg_restore')"""
 #: A restore adds the primary keys after it has loaded all rows.
-_IS_COMPLETE = "SELECT to_regclass('coord.log_pkey') IS NOT NULL"
+_IS_COMPLETE = "SELECT to_regclass('coord.log_pkey') IS NOT NULL AND to_regclass('coord.snapshot_pkey') IS NOT NULL"
+_MAY_CREATE_SCHEMA = "SELECT has_database_privilege(current_database(), 'CREATE')"
 _MAY_CREATE = """SELECT coalesce(
     has_schema_privilege(to_regnamespace('coord'), 'CREATE'), has_database_privilege(current_database(), 'CREATE'))"""
 _PRIVILEGES = """SELECT bool_and(has_table_privilege(t, p))
@@ -29,7 +31,7 @@ class SchemaMissing(Unavailable):
 
 
 class SchemaIncomplete(Unavailable):
-    """The schema coord is being restored."""
+    """The schema coord has its functions, but a table was dropped or is still being restored."""
 
 
 def prepare(dialed: Dialed, address: Address, may_install: bool) -> int:
@@ -44,13 +46,21 @@ def prepare(dialed: Dialed, address: Address, may_install: bool) -> int:
             f"version {schema.VERSION}. Nothing was changed. Install the release that the other processes use."
         )
     if not dialed.numbers(_IS_COMPLETE)[0]:
-        raise SchemaIncomplete("the schema coord is incomplete. Finish restoring it")
+        raise _incomplete(dialed)
     if not dialed.numbers(_PRIVILEGES)[0]:
         raise psycopg.errors.InsufficientPrivilege("it needs SELECT, INSERT and DELETE on the tables")
     # The old functions still work, so a role that may not replace them can continue.
     if revision < schema.REVISION and may_install and dialed.attempt(schema.install()) is not None:
         return schema.REVISION
     return revision
+
+
+def _incomplete(dialed: Dialed) -> SchemaIncomplete:
+    then = ""
+    if not dialed.numbers(_MAY_CREATE_SCHEMA)[0]:
+        then = f' and `coord schema --role {shlex.quote(dialed.role)} | psql "$ADMIN_URL"`'
+    failure = "the schema coord is incomplete, because a table was dropped or is still being restored"
+    return SchemaIncomplete(as_reason(failure, RESTORE_TABLES.format(then=then)))
 
 
 def _create(dialed: Dialed, address: Address, may_install: bool) -> None:

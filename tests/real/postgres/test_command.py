@@ -10,7 +10,9 @@ from contextlib import ExitStack
 import psycopg
 import pytest
 
+import coord
 from coord.cli.main import main
+from real.cli.terminal import Terminal
 from real.postgres.doctor import findings
 from support.command_line import Process, environment, error_line, output, parsed, run, run_forked
 from support.databases import program
@@ -91,6 +93,22 @@ def test_status_shows_the_sessions(connect, at, start):
     worker.config["other"] = 1
     watch.wait_for("keys 2")
     assert watch.end(signal.SIGINT) == 0
+
+
+def test_a_terminal_shows_that_there_are_no_problems(connect, at):
+    def screen():
+        with ExitStack() as stack:
+            terminal = Terminal("status", *at)
+            stack.callback(terminal.end)
+            assert terminal.wait() == 0, terminal.shown
+            return [line.rstrip() for line in terminal.screen()]
+
+    here = connect(options=coord.Options(session_ttl=MAX_WAIT))
+    here.once("report", key="k")(lambda: None)()
+    assert screen()[0] == "no problems"
+    assert output("status", *at).startswith("group "), "scripts may read the first line"
+    output("job", "pause", "report", *at)
+    assert "no problems" not in screen()
 
 
 def test_status_and_doctor_do_not_start_a_group(connect, postgres, at, group):

@@ -30,6 +30,9 @@ _SETTABLE = {*_IN_FILE, "secret"}
 _OPTION_DEFAULTS = {field.name: field.default for field in fields(Options)}
 _FLOATS = {name for name, default in _OPTION_DEFAULTS.items() if type(default) is float}
 _DURATIONS = _FLOATS - {"clock_drift"} | {"election_timeout"}
+_SIZES = {name for name in _OPTION_DEFAULTS if "bytes" in name}
+#: A size with a unit, as the reference of the options prints it.
+_SIZE = re.compile(r"([0-9]{1,20})\s*([KMGT])iB")
 #: The white space between a number and its unit.
 _BEFORE_UNIT = r"(?<=\d)\s+(?=[a-zA-Z]+\b(?!\s*=))"
 #: One item of COORD_OPTIONS. White space and commas separate items, except around "=", within brackets or quotes, and
@@ -191,7 +194,7 @@ def merge(found: Mapping[str, Any], sources: Mapping[str, str], options: Options
             valid = ", ".join(sorted(_OPTION_DEFAULTS))
             raise ConfigurationError(f"{where}Unknown option {name!r}. Valid options: {valid}")
     try:
-        options = replace(options or Options(), **{name: _in_seconds(name, changes[name]) for name in changes})
+        options = replace(options or Options(), **{name: _without_unit(name, changes[name]) for name in changes})
     except OverflowError as error:
         raise ConfigurationError(f"{where}an option is out of range: {error}") from error
     except ConfigurationError as error:
@@ -199,8 +202,14 @@ def merge(found: Mapping[str, Any], sources: Mapping[str, str], options: Options
     return Settings(**{**found, "options": options, "sources": sources})
 
 
-def _in_seconds(name: str, value: Any) -> Any:
-    """Convert the strings in the value of an option that is a duration. Other values are returned as is."""
+def _without_unit(name: str, value: Any) -> Any:
+    """Convert the strings in the value of a duration to seconds, and a size to bytes. Return other values as is."""
+    if name in _SIZES and isinstance(value, str):
+        if (size := _SIZE.fullmatch(value)) is None:
+            raise ConfigurationError(
+                f"{name}={value!r:.100}: expected a whole number of bytes, KiB, MiB, GiB or TiB, such as 128MiB"
+            )
+        return int(size[1]) * 1024 ** ("KMGT".index(size[2]) + 1)
     if name not in _DURATIONS:
         return value
     try:

@@ -19,6 +19,7 @@ from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.raft.batch import encode_entry
 from coord._consensus.wire.owner_names import shown
 from coord._logs.logs import Log
+from coord._settings.option_advice import how_to_raise
 from coord.errors import ClosedError, CoordError, OutcomeUnknown, QuotaExceeded
 
 if TYPE_CHECKING:
@@ -160,8 +161,8 @@ class OwnSession:
         name = shown(self._context.identity.name)
         why = ttl_refusal(reply) or (
             f"The group has reached max_sessions={reply[fields.QUOTA_LIMIT]}. "
-            "Stop other clients or raise the limit; this process "
-            "retries automatically."
+            "This process retries automatically. Stop other clients. "
+            + how_to_raise("max_sessions", reply[fields.QUOTA_LIMIT])
         )
         self.refusal = QuotaExceeded(f"{name!r} cannot open a session, which it needs for writes and locks. {why}")
         if (self.logs_ttl_refusal or not ttl_refusal(reply)) and self.outage.is_new(why):

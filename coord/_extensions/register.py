@@ -252,7 +252,9 @@ class Decisions:
 
 def check_frames(caller: Caller, what: str) -> None:
     if caller.options.max_frame_bytes < FRAME_BYTES_MAX:
-        raise ConfigurationError(f"{what} require max_frame_bytes={FRAME_BYTES_MAX} or more on all members")
+        raise ConfigurationError(
+            f"{what} require max_frame_bytes={FRAME_BYTES_MAX} or more on all members. Set that in COORD_OPTIONS."
+        )
 
 
 def _call(

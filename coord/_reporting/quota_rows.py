@@ -17,6 +17,8 @@ _JOB_ROWS_MAX = 20
 class _JobFields(TypedDict, total=False):
     #: Only for the quota of job records: the job whose share the row describes, or "" for the number of job names.
     job: str
+    #: The value of the option, from which the row's `limit` is derived. 0.12.0 does not report it.
+    option_value: int
 
 
 class QuotaRow(_JobFields):
@@ -56,17 +58,22 @@ def scarce_quotas(machine: Machine) -> list[QuotaRow]:
 def _scarce_job_quotas(machine: Machine) -> Iterator[QuotaRow]:
     """Yield the limits at which calls of jobs are refused. See `quotas._job_refusal`."""
     used = machine.store.jobs
-    keys_max, bytes_max = job_quota(machine.limits)
+    limits = machine.limits
+    keys_max, bytes_max = job_quota(limits)
     names, names_max = len(used.by_job), keys_max // KEYS_PER_JOB
     if names >= _NEARLY_FULL * names_max:
-        yield QuotaRow(option="max_keys", used=names, limit=names_max, is_full=names >= names_max, job="")
+        is_full = names >= names_max
+        yield QuotaRow(
+            option="max_keys", used=names, limit=names_max, is_full=is_full, job="", option_value=limits.keys
+        )
     for job, (keys, size) in used.by_job.items():
         # A job may use half of the room that the others leave.
-        for option, own, limit in (
-            ("max_keys", keys, (keys_max - used.keys + keys) // 2),
-            ("max_state_bytes", size, (bytes_max - used.bytes + size) // 2),
+        for option, value, own, limit in (
+            ("max_keys", limits.keys, keys, (keys_max - used.keys + keys) // 2),
+            ("max_state_bytes", limits.state_bytes, size, (bytes_max - used.bytes + size) // 2),
         ):
             # A job with periods normally fills its share, and then deletes its old records to make room.
             if own >= _NEARLY_FULL * limit and machine.store.row(NEWEST + job) is None:
-                yield QuotaRow(option=option, used=own, limit=limit, is_full=own + own / max(keys, 1) > limit, job=job)
+                is_full = own + own / max(keys, 1) > limit
+                yield QuotaRow(option=option, used=own, limit=limit, is_full=is_full, job=job, option_value=value)
                 break

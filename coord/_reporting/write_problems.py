@@ -4,7 +4,7 @@ On PostgreSQL, a command appends a row and rolls it back. It reports a problem i
 process writes meanwhile. A worker reports a problem of its own process if two appends in a row have failed, although it
 can log in and read.
 
-On every backend, a worker's own dashboard has a warning if at least three writes in a row, over 5 s or more, got no
+On every backend, a worker's own status page has a warning if at least three writes in a row, over 5 s or more, got no
 answer. That problem ends with the next answer, or after 30 s.
 """
 
@@ -14,6 +14,7 @@ from coord._consensus.names import shown_job
 from coord._reporting.facts import Facts
 from coord._reporting.problem_kinds import CRITICAL, GROUP, PROCESS, WARNING, Problem, Subject
 from coord._reporting.quota_rows import QuotaRow
+from coord._settings.option_advice import how_to_raise
 from coord._text.remedies import for_etcd_alarms, split_remedy
 
 _DELETE_KEYS = "Find unneeded keys with `coord ls` and delete them with `coord delete --prefix PREFIX`"
@@ -55,17 +56,22 @@ def _describe(quota: QuotaRow) -> tuple[str, str]:
     name = "for job names" if "job" in quota else option
     refused, remedy = _JOB_NAMES if "job" in quota else _QUOTAS.get(option, _OTHER_QUOTA)
     text = f"The quota {name} is {_usage(quota)}. At the limit, {refused} are refused."
-    return text, f"{remedy}, or raise {option} on every machine."
+    return text, f"{remedy}. {_how_to_raise(quota)}"
 
 
 def _of_job(quota: QuotaRow) -> Problem:
     unit = "records" if quota["option"] == "max_keys" else "bytes"
     text = f"Its share of the quota for jobs is {_usage(quota)} {unit}. At the limit, calls with new keys are refused."
-    remedy = (
-        f"Raise {quota['option']} on every machine. A lower `keep` helps only later, because the existing records keep "
-        "their expiry."
-    )
+    remedy = f"{_how_to_raise(quota)} A lower `keep` helps only later, because the existing records keep their expiry."
     return Problem("writes", Subject("job", quota["job"], shown_job(quota["job"], quoted=False)), text, remedy)
+
+
+def _how_to_raise(quota: QuotaRow) -> str:
+    option = quota["option"]
+    value = quota.get("option_value") if "job" in quota else quota["limit"]
+    if value is None or option not in _QUOTAS:  # the row is from another release
+        return f"Raise {option} in COORD_OPTIONS on every machine."
+    return how_to_raise(option, value)
 
 
 def _usage(quota: QuotaRow) -> str:

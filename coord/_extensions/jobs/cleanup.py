@@ -65,7 +65,8 @@ def commit_start[T](caller: Caller, period: Period, commit: Callable[[], T], *, 
         except QuotaExceeded as error:
             if not _clean_up(caller, period, full=True):
                 raise QuotaExceeded(
-                    f"Job {shown_job(period.name)} was not started, because there is no room for its record: {error}. "
+                    f"Job {shown_job(period.name)} was not started, because there is no room for its record: "
+                    f"{str(error).removesuffix('.')}. "
                     "The job has no old records left that can be deleted. Raise the limit, or use fewer job names. "
                     "A lower `keep` helps only later, because the existing records keep their expiry."
                 ) from None

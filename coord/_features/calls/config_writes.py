@@ -18,6 +18,7 @@ from coord._consensus.names import ELECTION, shown_lock
 from coord._consensus.security.permissions import not_allowed
 from coord._durations import in_seconds
 from coord._features.running.recording import record_loss
+from coord._settings.option_advice import how_to_raise
 from coord.errors import (
     Conflict,
     CoordError,
@@ -146,7 +147,9 @@ def outcome(reply: Any, config: ConfigReader) -> tuple[int, int, int]:
     if status == replies.QUOTA:
         quota = reply[fields.QUOTA_NAME]
         message = f"the write would exceed the limit max_{quota}={reply[fields.QUOTA_LIMIT]}; nothing was changed"
-        raise with_kind(_QUOTA_KINDS.get(quota), QuotaExceeded(message))
+        if (kind := _QUOTA_KINDS.get(quota)) == ErrorKind.STATE_FULL:
+            message += f". {how_to_raise(f'max_{quota}', reply[fields.QUOTA_LIMIT])}"
+        raise with_kind(kind, QuotaExceeded(message))
     if status == replies.HOLD_GONE:
         record_loss()
         lost = LeadershipLost if reply[1].startswith(ELECTION) else LockLost

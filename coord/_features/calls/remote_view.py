@@ -76,6 +76,7 @@ from coord._features.running import lost_terms
 from coord._logs.logs import Log
 from coord._member.membership_requests import FORCE, LEARNER
 from coord._reporting.group_facts import GroupFacts
+from coord._settings.option_advice import how_to_raise
 from coord._text.strings import common_prefix, plain
 from coord.errors import (
     AuthenticationError,
@@ -448,7 +449,8 @@ class RemoteView(ConsensusView):
             raise Unavailable(
                 f"The watch on prefix {watch.prefix!r} was not opened, because only some of the existing keys arrived "
                 f"within {self._caller.default_timeout:g} s. The link may be too slow for that much data. Pass "
-                "from_revision= to skip those keys, watch a longer prefix, or raise default_timeout.",
+                "from_revision= to skip those keys, or watch a longer prefix. "
+                + how_to_raise("default_timeout", self._caller.default_timeout, "To wait longer"),
                 leader=self.leader(),
             )
 

@@ -26,6 +26,7 @@ from coord._features.running.consequences import BLOCK, Seen
 from coord._features.running.seen import HoldLosses, next_moment
 from coord._features.usage.callbacks import check_ignored
 from coord._logs.logs import Log
+from coord._settings.option_advice import how_to_raise
 from coord.errors import CoordError, ForkedError, LockLost
 
 _log = Log("coord.locks")
@@ -387,7 +388,8 @@ class HoldState:
             elif self._is_unhealthy():
                 advice = "The health check failed, or session.beat() was missed."
             else:
-                advice = "To tolerate longer outages, raise lock_delay or session_ttl."
+                advice = "To tolerate longer outages, raise the lock's lock_delay. "
+                advice += how_to_raise("session_ttl", self.caller.options.session_ttl, "Alternatively")
             _log.warning(
                 "%s: the work under lock %s must stop, because its lease has run out and another process may soon "
                 "have the lock. %s",

@@ -36,6 +36,7 @@ from coord._host.processes import can_inspect_processes
 from coord._member.conflict_file import read_conflict
 from coord._platform.sockets import bind_exclusively
 from coord._platform.users import current_user, other_owner
+from coord._settings.option_advice import how_to_raise
 from coord._text.remedies import for_os_error, sentences
 from coord._version import __version__
 from coord.cli.connection.takeover import is_shared
@@ -411,7 +412,8 @@ def check_clock(setup: MemberSetup, error: float, seconds: float) -> Finding:
     why = f"Leases assume that clock rates differ by at most clock_drift={100 * drift:g} %. Clock skew is harmless."
     if abs(error) <= drift:
         return Finding("clock", PASSED, found, why)
-    fix = "Make the time service slew the clock more slowly (chrony: maxslewrate), or raise clock_drift on all members."
+    fix = "Make the time service slew the clock more slowly (chrony: maxslewrate). "
+    fix += how_to_raise("clock_drift", math.ceil(1000 * abs(error)) / 1000, "To tolerate this rate instead")
     return Finding("clock", ERROR, found, why, fix)
 
 

@@ -211,3 +211,15 @@ def test_the_settings_of_an_elastic_group_in_all_three_places(tmp_path: Path) ->
 def test_invalid_settings_of_an_elastic_group() -> None:
     assert "COORD_VOTERS must be an integer, got 'three'" in refusal("-d", "/d", COORD_VOTERS="three")
     assert "Remove --control" in refusal("-d", "/d", "--voters", "3", "--control", "ipc:///c")
+
+
+@pytest.mark.parametrize("size", ["134217728", "128MiB", "128 MiB", "131072KiB"])
+def test_a_size_may_have_the_unit_that_the_manual_prints(size: str) -> None:
+    options = read("-d", "/d", COORD_OPTIONS=f"max_state_bytes={size} priority=1").options
+    assert options == Options(max_state_bytes=128 << 20, priority=1)
+
+
+@pytest.mark.parametrize("text", ["max_state_bytes=128MB", "max_state_bytes=1TiB", "max_keys=1MiB"])
+def test_an_invalid_size_is_refused(text: str) -> None:
+    with pytest.raises(ConfigurationError, match="COORD_OPTIONS: max_"):
+        read("-d", "/d", COORD_OPTIONS=text)

@@ -10,9 +10,9 @@ from coord.cli.diagnostics.checks import ERROR, PASSED, SKIPPED, WARNING, Findin
 
 #: Seconds to wait for the jobs to be read.
 PROBLEM_SECONDS = 10.0
-_WHY = "`coord status` and the dashboard list the same problems."
+_WHY = "`coord status`, the status page and the admin page list the same problems."
 _WHY_COVERAGE = "A problem in these parts would not be listed."
-#: A host that has restarted often may be healthy now, as after several quick deployments.
+#: A member that has restarted often may be healthy now, as after several quick deployments.
 _FAILING_KINDS = set(MEMBER_KINDS) - {"member unstable"}
 #: These kinds are unchecked only if the members, the store or the jobs could not be read. Other gaps do not cause a
 #: warning, because some backends can never check everything.

@@ -7,7 +7,7 @@ from dataclasses import replace
 from coord._backends.start_error import read_start_error
 from coord._consensus.advice import Deployment, how_to_replace_data
 from coord._consensus.storage import acceptor, snapshots
-from coord._consensus.storage.directory import IDENTITY, read_identity, refuse_foreign
+from coord._consensus.storage.directory import IDENTITY, DamagedIdentity, read_identity, refuse_foreign
 from coord._consensus.storage.files import OsFiles
 from coord._consensus.storage.offline import USE_OTHER_DATA, read_stopped
 from coord._consensus.storage.recovery import SEGMENT_PREFIX
@@ -35,6 +35,24 @@ def check_last_start(setup: MemberSetup) -> Finding | None:
         "The application cannot use this member until it starts, even if the application itself is running.",
         "Fix the cause of this error, and start the application. A successful start clears this finding.",
     )
+
+
+def check_stopped(setup: MemberSetup) -> Finding | None:
+    """Return a finding if a member has used the directory, but is not running."""
+    if setup.is_running:
+        return None
+    with suppress(DamagedIdentity, OSError, CoordError):  # `check_directory` reports these errors
+        if read_identity(OsFiles(), setup.data_dir) is not None:
+            # A group that only cron uses is stopped between its runs, and a service may run doctor before each start.
+            return Finding(
+                "health",
+                WARNING,
+                f"no member is running in {setup.data_dir}, although the directory has been used",
+                "The group's problems were not checked, and no job or leader function runs from this directory.",
+                "If the application should be running, start it and check its log. "
+                "If only commands use the group, as from cron, no action is needed.",
+            )
+    return None
 
 
 def check_stored_peers(setup: MemberSetup) -> Finding | None:

@@ -83,7 +83,16 @@ def test_a_takeover_is_awaited(running, monkeypatch):
 def test_a_stopped_application_is_not_a_failure(stopped):
     found = marks(stopped)
     assert found["directory"] == PASSED
-    assert "health" not in found
+    assert found["health"] == WARNING
+    assert ERROR not in found.values()
+
+
+def test_only_a_used_directory_lacks_its_member(workdir):
+    assert "health" not in marks(workdir / "a")
+    with coord.open("a", data_dir=workdir / "a", registry=None):
+        assert marks(workdir / "a")["health"] == PASSED
+    assert marks(workdir / "a")["health"] == ERROR
+    assert marks(workdir / "a", "--name", "a")["health"] == WARNING, "a service may run this before its start"
 
 
 def test_a_name_alone_describes_only_a_member_without_peers(workdir):

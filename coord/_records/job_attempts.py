@@ -5,9 +5,9 @@ from operator import itemgetter
 from typing import NamedTuple
 
 from coord._logs.tracebacks import without_library_frames
-from coord._records.job_record import FAILED, RUNNING, RunRecord
+from coord._records.job_record import RUNNING, RunRecord
 from coord._records.job_state import StoredRun
-from coord._records.job_summary import INTERRUPTED, summarize
+from coord._records.job_summary import INTERRUPTED, known_end, summarize
 from coord._text.passwords import without_passwords
 from coord._text.strings import shortened, shortened_lines
 
@@ -26,12 +26,14 @@ class Attempt(NamedTuple):
     state: str
     worker: str
     began: float
+    #: None if the attempt is running, or if its end is unknown.
     ended: float | None
     error: str
     traceback: str
     #: Who asked for the attempt, or "".
     triggered_by: str
-    #: The end of the retry delay, if this is the latest attempt of its period, has failed, and may be retried.
+    #: The end of the retry delay, if this is the latest attempt of its period, and may be retried. A triggered attempt
+    #: that has not ended has the delay of the failure before it.
     retry_at: float | None = None
     #: Whether this is the latest attempt of its period, and `attempts` allows no more. 0.3.0 does not record it.
     is_last: bool = False
@@ -83,7 +85,9 @@ def _attempts(path: str, record: RunRecord) -> Iterator[tuple[RunRecord, Attempt
     for fields in [*map(RunRecord, record.earlier), record]:
         if (run := summarize(path, fields.stored)) is not None:
             state = INTERRUPTED if run.state == RUNNING and fields is not record else run.state
-            delay = fields.retry if state == FAILED and not fields.is_last else None
-            retry_at = None if delay is None or run.ended is None else run.ended + delay
+            retry_at = None if fields.is_last else fields.retry_at
             details = run.error, stored_traceback(fields.traceback), fields.triggered_by, retry_at, fields.is_last
-            yield fields, Attempt(run.key, run.tries, state, run.by, run.began, run.ended, *details, fields.grace_end)
+            yield (
+                fields,
+                Attempt(run.key, run.tries, state, run.by, run.began, known_end(run), *details, fields.grace_end),
+            )

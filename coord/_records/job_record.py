@@ -11,6 +11,9 @@ from coord._records.stored_values import number_in, text_in
 
 #: The values of a record's `state`.
 RUNNING, DONE, FAILED = "running", "done", "failed"
+#: The `error` of an interrupted attempt that a later worker has recorded as failed. Its `ended` is the time of that
+#: write, and not of the interruption.
+CRASHED = "interrupted: the worker died or lost the job's lock"
 #: The keys that can be large. They are omitted if a quota leaves no room for them.
 DETAILS = "earlier", "traceback"
 
@@ -94,6 +97,9 @@ class RunRecord:
     retry: _Key[float | None] = _Key(number_in)
     #: Who asked for the attempt, if a trigger started it.
     triggered_by: _Key[str] = _Key(text_in)
+    #: If a trigger started the running attempt during a retry delay: the end of that delay, which still applies if the
+    #: attempt is interrupted. Only for display.
+    delayed_until: _Key[float | None] = _Key(number_in)
 
     # The job's settings, for readers that do not know them.
     #: Whether the caller chose the period key, as in a backfill. The first releases do not store it.
@@ -155,6 +161,13 @@ class RunRecord:
         """Return `earlier` for the next attempt. `position` is the revision at which this one started or ended."""
         latest = {key: self.stored[key] for key in _ATTEMPT_KEYS if key in self.stored} | {"revision": position}
         return [*self.earlier, latest][-EARLIER_MAX:]
+
+    @property
+    def retry_at(self) -> float | None:
+        """When the period's retry delay ends, or None if the record shows none."""
+        if self.state == FAILED and self.ended is not None and self.retry is not None:
+            return self.ended + self.retry
+        return self.delayed_until if self.state == RUNNING else None
 
     @property
     def attempt_number(self) -> int:

@@ -5,7 +5,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from coord._records.job_record import RUNNING
-from coord._records.job_summary import PAUSED
+from coord._records.job_summary import INTERRUPTED, PAUSED
 from coord._records.timetable import Timetable, is_due_key, period_key
 from coord._reporting.job_status import JobStatus
 from coord.errors import ConfigurationError
@@ -64,13 +64,21 @@ def is_given_up(job: JobStatus) -> bool:
 
 
 def retry_time(job: JobStatus, now: float) -> float | None:
-    """Return the Unix time at which a failing schedule's retry delay ends, or None if it is not waiting for that."""
+    """Return the Unix time at which a failing schedule's retry delay ends, or None if it is not waiting for that.
+
+    An interrupted run is repeated as soon as its lock is free, so its time is `now` unless a delay applies.
+    """
     if job.set is not None:
         first = min(filter(None, (retry_time(item, now) for item in job.items.values())), default=None)
         return first if first is not None and first <= (next_due(job, now) or 0.0) else None
     if job.state != "failing" or job.schedule is None or not job.workers or not job.attempts:
         return None
-    if (retry_at := job.attempts[0].retry_at) is None or abandoned_run(job, now):
+    last = job.attempts[0]
+    if abandoned_run(job, now):
+        return None
+    if last.state == INTERRUPTED and job.schedule.next <= now and (last.retry_at or now) <= now:
+        return now
+    if (retry_at := last.retry_at) is None:
         return None
     # A single run that was triggered early is retried at its own time.
     retry_at = max(retry_at, job.schedule.next)

@@ -31,7 +31,7 @@ from coord._extensions.jobs.records import (
 from coord._records.job_attempts import stored_error, stored_traceback
 from coord._records.job_keys import backfill_path, retry_path
 from coord._records.job_pause import pause_path, pause_scopes, read_pause
-from coord._records.job_record import RunRecord
+from coord._records.job_record import CRASHED, RunRecord
 from coord._records.job_state import position_of, read_run
 from coord._records.job_summary import summarize
 from coord._records.job_trigger import Trigger
@@ -54,7 +54,6 @@ _RENEWAL = 0.25
 _BACKOFF_SECONDS_MAX = 3600.0
 #: The TTL of the answer to a trigger, in case its requester has died.
 _ANSWER_SECONDS = 120.0
-_CRASHED = "interrupted: the worker died or lost the job's lock"
 
 
 def answer_trigger(trigger: Trigger, **fields: object) -> Update:
@@ -255,7 +254,7 @@ def begin(period: Period, read: Read, by: str, now: float, host: str | None = No
     if previous.state == RUNNING and crashes > 1 and period.retry and period.trigger is None:
         # One crash may have any cause. After more, the job itself may be killing each worker that takes it over.
         delayed = period._replace(retry=_backoff(period.retry, crashes - 1), backoff=False)
-        update = end(delayed, read, previous.updated(crashes=crashes, host=host), Failure(_CRASHED), now)
+        update = end(delayed, read, previous.updated(crashes=crashes, host=host), Failure(CRASHED), now)
         return RunStart(RunRecord(update.puts[-1].value), update)
     newest, newest_revision = read(NEWEST + period.name, False)
     current = _read_newest(period, read, newest)
@@ -269,6 +268,8 @@ def begin(period: Period, read: Read, by: str, now: float, host: str | None = No
         update = Update({path: read(path, False)[1] for path in map(pause_path, pause_scopes(period.name))}, [])
     else:
         record = record.updated(triggered_by=period.trigger.by)
+        if (retry_at := previous.retry_at) is not None and retry_at > now:
+            record = record.updated(delayed_until=retry_at)
         update = answer_trigger(period.trigger, key=period.key, tries=record.tries)
     update.revisions[period.path] = revision
     update.revisions.update(_newest_condition(period, newest_revision))
@@ -333,7 +334,7 @@ def end(period: Period, read: Read, record: RunRecord, failure: Failure | None, 
             ended = _remembered(period, ended)
         if delay:
             puts.append(Put(retry_path(period.name, period.key), record.tries, delay))
-    update = _rewrite(period, read, ended.without("resumable").stored)
+    update = _rewrite(period, read, ended.without("resumable", "delayed_until").stored)
     return update._replace(puts=puts + update.puts)
 
 

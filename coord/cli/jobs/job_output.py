@@ -96,10 +96,10 @@ def _retry_lines(name: str, job: JobStatus) -> Iterator[str]:
         yield "retry:     " + (run.reason if run.reason == NO_ATTEMPTS else f"none, because {run.reason}")
         if job.schedule is not None and is_due_key(run.key):
             yield f"to run it: {run_command(name, run.key)}"
-    elif job.state == "failing" and job.attempts and (retry_at := job.attempts[0].retry_at) is not None:
+    elif job.state == "failing" and job.attempts and (at := retry_time(job, timestamp()) or job.attempts[0].retry_at):
         end = "the period ends" if job.schedule is None else "the next due time comes"
         condition = "" if is_single_run(job) else f", unless {end} first"
-        yield f"retry:     not before {zoned_time(retry_time(job, timestamp()) or retry_at)}{condition}"
+        yield f"retry:     not before {zoned_time(at)}{condition}"
 
 
 def _set_lines(job: JobStatus, summary: SetSummary) -> Iterator[str]:

@@ -13,7 +13,7 @@ lazy from coord._consensus.names import is_part, key_job
 lazy from coord._extensions.dashboard.job_rows import counts_text
 lazy from coord._extensions.jobs.listing import JobRuns, overview_of, records_of, runs_of
 lazy from coord._records.job_state import JobHolder
-lazy from coord._records.job_summary import JobSummary
+lazy from coord._records.job_summary import JobSummary, known_end
 lazy from coord._records.schedule_summary import ScheduleSummary
 lazy from coord._records.set_summary import Overview
 lazy from coord._records.timetable import SCHEDULES, period_key
@@ -26,6 +26,7 @@ _OMITTED = (
     "crashes",
     "days",
     "delay",
+    "delayed_until",
     "earlier",
     "resumable",
     "revision",
@@ -116,7 +117,7 @@ def _entries(runs: list[tuple[JobSummary, Any]], schedules: dict[str, ScheduleSu
 
 
 def _run_row(run: JobSummary) -> list[str]:
-    took = "-" if run.ended is None else f"{run.ended - run.began:.1f}s"
+    took = "-" if (ended := known_end(run)) is None else f"{ended - run.began:.1f}s"
     return [run.name, run.key, run.state, str(run.tries), run.by, local_time(run.began), took, run.error or "-"]
 
 

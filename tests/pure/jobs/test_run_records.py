@@ -27,7 +27,8 @@ def test_the_stored_bytes_are_those_of_0_8_0(name: str) -> None:
 
 def test_the_scenarios_store_every_declared_key() -> None:
     # 0.8.0 does not remember keys for `days`. `tests/simulated/jobs/test_retention.py` covers that key.
-    assert [key for key in KEYS if repr(encode_value(key))[2:-1] not in RELEASED] == ["days"]
+    # It has no `delayed_until` either, which `tests/simulated/jobs/test_outlook.py` covers.
+    assert {key for key in KEYS if repr(encode_value(key))[2:-1] not in RELEASED} == {"days", "delayed_until"}
 
 
 def test_an_interrupted_run_whose_record_names_no_process_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:

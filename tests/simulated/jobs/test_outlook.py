@@ -8,6 +8,7 @@ import pytest
 
 import coord
 from coord._consensus.names import item_job
+from coord._extensions.dashboard.job_rows import job_row
 from coord._extensions.jobs.listing import list_jobs
 from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.calls.caller import caller_of
@@ -184,6 +185,44 @@ def test_the_failed_run_of_a_replaced_schedule_can_be_repeated(site, command):
     command(remedy(problems(site)))
     assert site.dues() == [NOON + 5] * 2
     assert not problems(site)
+
+
+def test_an_interrupted_manual_run_shows_the_pending_retry_and_no_duration(site, command):
+    def declare_job():
+        return site.declare(DAY, work=lambda run: site.group.run(HOUR) if len(site.runs) > 1 else fail(run), retry=200)
+
+    def row():
+        return job_row("job", list_jobs(store_of(site))["job"], site.now)
+
+    daily = declare_job()
+    site.skip_to(NOON + 12 * HOUR + 1)
+    site.group.run(5)
+    retry_at = row()["retry_at"]
+    for _ in range(2):
+        with pytest.raises(coord.OutcomeUnknown):
+            daily.trigger(timeout=5)
+        site.restart()
+        daily = declare_job()
+        site.group.run(45)
+        assert row()["runs"][-1]["state"] == "interrupted"
+        assert row()["retry_at"] == retry_at > site.now
+        assert f"retry:     not before at {retry_at - NOON:.0f}" in command("coord job show job")
+    site.run_until(retry_at + 10)
+    # The worker has recorded the repeated interruption as a failure, long after it happened.
+    assert [(run["state"], run["seconds"]) for run in row()["runs"][1:]] == [("interrupted", None), ("failed", None)]
+    assert command("coord job show job").count("duration -") == 2
+    site.run_until(row()["retry_at"] + 10)
+    assert len(site.runs) == 4
+
+
+def test_an_interrupted_run_without_a_delay_is_retried_now(site):
+    site.declare(DAY, work=lambda run: site.group.run(HOUR), lock_delay=60)
+    site.skip_to(NOON + 12 * HOUR + 1)
+    site.group.run(5)
+    site.lose_session(site.runs[0].worker)
+    site.group.run(30)
+    row = job_row("job", list_jobs(store_of(site))["job"], site.now)
+    assert (row["runs"][-1]["state"], row["retry_at"]) == ("interrupted", site.now)
 
 
 def test_a_cancel_reports_that_no_retry_follows(site, command):

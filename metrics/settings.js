@@ -1,6 +1,6 @@
 "use strict";
 
-// The settings table of a mounted dashboard. status.js calls it, and provides its helpers. Values are never parsed here.
+// The settings table of the admin page. status.js calls it, and provides its helpers. Values are never parsed here.
 
 const editor = {
   /** The latest response of coord-settings.json, and why a later request failed. */

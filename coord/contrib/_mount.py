@@ -1,4 +1,4 @@
-"""Handles the requests to a mounted dashboard, independently of the server interface and the framework."""
+"""Handles the requests to the admin page, independently of the server interface and the framework."""
 
 import hmac
 import inspect
@@ -29,7 +29,7 @@ _log = blocking_logger("coord.dashboard")
 PAGES = "action", "report.json", "jobs.json", "job.json", "session.json", "coord-settings.json", "coord-setting"
 #: The paths that accept POST, each with the largest size of its body.
 BODY_BYTES_MAX = {"/action": 8192, "/coord-setting": 1 << 20}
-REFUSED = message(403, "You are not allowed to use this dashboard. Log in, or ask for the permission.")
+REFUSED = message(403, "You are not allowed to use this admin page. Log in, or ask for the permission.")
 _NOT_FOUND = message(404, "There is no such page.")
 _COOKIE = "coord_token"
 _TOKEN_IN_COOKIES = re.compile(rf"(?:^|[;,])\s*{_COOKIE}=([0-9a-f]{{32}})\s*(?:[;,]|$)")
@@ -42,7 +42,7 @@ def check_authorize(authorize: object, *, may_be_async: bool = False) -> None:
     """Raise TypeError unless `authorize` can be an authorization callback."""
     if not callable(authorize):
         raise TypeError(
-            f"authorize={authorize!r} is not a function. The dashboard shows tracebacks and operates jobs, so pass a "
+            f"authorize={authorize!r} is not a function. The admin page shows tracebacks and operates jobs, so pass a "
             "function that returns the user's name, or None to refuse the request."
         )
     if not may_be_async and any(map(inspect.iscoroutinefunction, (authorize, type(authorize).__call__))):
@@ -80,7 +80,7 @@ class Mount:
         self._settings = settings
         self._here = here.sync if isinstance(here, coord.aio.Coordinator) else here
         if not isinstance(self._here, Coordinator):
-            raise TypeError(f"The dashboard cannot use {here!r}. Pass a coordinator, such as coord.from_env().")
+            raise TypeError(f"The admin page cannot use {here!r}. Pass a coordinator, such as coord.from_env().")
         self._health: tuple[object, Health] | None = None
 
     def respond(
@@ -92,7 +92,7 @@ class Mount:
         may_operate: bool = True,
         may_edit: bool = True,
     ) -> Response:
-        """Return the response to the request of a user who may view the dashboard. Blocks for a few seconds at most.
+        """Return the response to the request of a user who may view the admin page. Blocks for a few seconds at most.
 
         `read` returns up to the given number of bytes of the request's body.
         """
@@ -106,7 +106,7 @@ class Mount:
         if method == "POST":
             is_allowed = may_operate or path == "/coord-setting"
             if reason := _why_forged(environ) if is_allowed else "You may view jobs, but not operate them.":
-                _log.warning("A dashboard action of %r was refused. %s", user, reason)
+                _log.warning("An action of %r on the admin page was refused. %s", user, reason)
                 return message(403, reason)
             if refusal := _check_length(environ, BODY_BYTES_MAX[path]):
                 return refusal
@@ -143,7 +143,7 @@ class Mount:
             status, reply = 404 if isinstance(error, UnknownJob) else 503 if is_down else 409, {"message": str(error)}
         # A warning, because the default logging configuration drops lower levels.
         _log.warning(
-            "Dashboard user %r asked to %s %s %r: %r",
+            "Admin page user %r asked to %s %s %r: %r",
             user,
             action.action,
             action.subject,
@@ -164,7 +164,7 @@ class Mount:
         except (ValueError, CoordError) as error:
             outcome = type(error).__name__  # the error's text may quote a part of the value
             response = _edit_failure(error)
-        _log.warning("Dashboard user %r asked to change setting %r: %s", user, edit.key, outcome)
+        _log.warning("Admin page user %r asked to change setting %r: %s", user, edit.key, outcome)
         return response
 
 

@@ -1,6 +1,6 @@
-"""The dashboard as a WSGI or ASGI application, which an application can mount under any path.
+"""The admin page as a WSGI or ASGI application, which an application can mount under any path.
 
-Unlike the `metrics=` port, it shows error messages, tracebacks and the names of config keys, and can pause, resume, run
+Unlike the status page, it shows error messages, tracebacks and the names of config keys, and can pause, resume, run
 and cancel jobs. These actions are protected against CSRF, and are logged to "coord.dashboard". The plugins for Flask
 and Django have their own ways to mount it.
 """

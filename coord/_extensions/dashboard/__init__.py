@@ -1,1 +1,4 @@
-"""The data and the actions of the dashboard. `coord.metrics.pages` and `coord.contrib.dashboard` serve them."""
+"""The data of the status page and the admin page, and the admin page's actions.
+
+`coord.metrics.pages` and `coord.contrib.dashboard` serve them.
+"""

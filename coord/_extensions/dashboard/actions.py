@@ -1,4 +1,4 @@
-"""Validates and performs the actions of the dashboard, with the operations of the `coord` command."""
+"""Validates and performs the actions of the admin page, with the operations of the `coord` command."""
 
 import json
 from collections.abc import Callable
@@ -176,10 +176,7 @@ def _cancel(request: _Request) -> Reply:
     worker, key = operations.cancel(store, action.job, user, run=action.run)
     if key:
         name += f" for {key!r}"
-    return {
-        "message": f"The run of {name} in {worker} was cancelled, and counts as failed. A regular function is not "
-        "interrupted, but it has lost the job's lock."
-    }
+    return {"message": f"The run of {name} in {worker} was cancelled, and counts as failed. {operations.CANCEL_EFFECT}"}
 
 
 def _run(request: _Request) -> Reply:

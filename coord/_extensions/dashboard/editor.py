@@ -1,4 +1,4 @@
-"""Lists and changes settings for the mounted dashboard.
+"""Lists and changes settings for the admin page.
 
 Values and revisions travel as strings, because JavaScript rounds large integers and cannot distinguish 1 from 1.0.
 """

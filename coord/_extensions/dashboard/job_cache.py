@@ -122,7 +122,7 @@ class JobCache:
             self._failure = str(error)
         except Exception as error:
             self._failure = f"The jobs cannot be read, because of a {type(error).__name__}. The log has the details."
-            _log.exception("The dashboard cannot read the jobs.")
+            _log.exception("The jobs cannot be read for the status page or the admin page.")
         finally:
             reuse = max(_REUSE_SECONDS, _REUSE_FACTOR * (time.thread_time() - cpu_time))
             self._expires_at = clock() + (reuse if self._changed_at < started_at else 0.0)

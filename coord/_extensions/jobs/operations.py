@@ -32,6 +32,11 @@ from coord.errors import ConfigurationError, Conflict, CoordError
 _KEEP_SECONDS = 7 * 86_400.0
 #: The config map accepts no TTL of a billion seconds or more.
 _TTL_MAX = 1e9 - 1
+#: The group does not know what kind of function a run has, so this text must be true for every kind.
+CANCEL_EFFECT = (
+    "It has lost the job's lock. Async code stops at its next await, but synchronous Python code continues until it "
+    "returns."
+)
 _CANCELLED = "cancelled by "
 
 

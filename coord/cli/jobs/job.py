@@ -225,7 +225,7 @@ def _cancel(store: JobStore, args: argparse.Namespace) -> int:
         {"name": args.name, "key": key, "worker": worker},
         f"The run of {job_output.title(args.name)}{f' for {key}' if key else ''} in {worker} was cancelled.",
         f"It counts as failed, and {outlook}.",
-        "A regular function is not interrupted, but it has lost the job's lock.",
+        operations.CANCEL_EFFECT,
     )
 
 

@@ -99,7 +99,7 @@ class AsyncCallable:
 
 @pytest.mark.parametrize("mount", [dashboard.wsgi, dashboard.asgi, coord.contrib.flask.dashboard])
 def test_each_mount_checks_its_arguments(node, mount):
-    with pytest.raises(TypeError, match="The dashboard cannot use 'app:here'"):
+    with pytest.raises(TypeError, match="The admin page cannot use 'app:here'"):
         mount("app:here", authorize=bool)
     with pytest.raises(TypeError, match="authorize=True is not a function"):
         mount(node, authorize=True)

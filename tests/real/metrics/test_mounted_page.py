@@ -24,12 +24,14 @@ import coord.contrib.flask
 from coord._coordinator.health import Health
 from coord._extensions.dashboard import actions, job_cache
 from coord._extensions.dashboard.job_cache import JOB_CACHE, JobCache
+from coord._records.stored_values import TEXT_LENGTH_MAX
 from coord._records.timetable import Timetable
 from coord.contrib import dashboard
 from real.dashboard.viewer import patient_actions  # noqa: F401
 from real.metrics.browser import HOSTILE, Page, browser, chromium, run_job, serving, serving_asgi, store_schedule  # noqa: F401
 from support.etcd_servers import Etcd
 from support.node_group import STEADY
+from support.pages import blocks, read
 from support.postgres_fixtures import postgres, postgres_template  # noqa: F401
 from support.waiting import MAX_WAIT, until
 
@@ -45,7 +47,8 @@ class Site:
         self.responses = []
         #: If set, this status, headers and body replace every response, as from a proxy or a login middleware.
         self.intercept = None
-        self.checks_csrf = False
+        #: Like `intercept`, but only for actions.
+        self.action_answer = None
 
     @staticmethod
     def _authorize(environ):
@@ -55,9 +58,9 @@ class Site:
         path = environ["PATH_INFO"].removeprefix(PREFIX)
         if path == "/login":
             answer = "302 Found", [("Location", f"{PREFIX}/"), ("Set-Cookie", "user=ada; Path=/")], b""
-        elif self.checks_csrf and environ["REQUEST_METHOD"] == "POST":
+        elif self.action_answer and environ["REQUEST_METHOD"] == "POST":
             environ["wsgi.input"].read(int(environ["CONTENT_LENGTH"]))
-            answer = "403 Forbidden", [("Content-Type", "text/html")], b"<p>Invalid token"
+            answer = self.action_answer
         else:
             answer = self.intercept
         if answer:
@@ -137,7 +140,8 @@ def test_all_actions(app, here):
         stack.callback(may_end.set)
         pool.submit(job.trigger, timeout=MAX_WAIT)
         until(lambda: len(runs) == 2, "the second run")
-        assert HOSTILE in click(page, "cancel")
+        message = click(page, "cancel")
+        assert HOSTILE in message and "Async code stops" in message and "synchronous Python code continues" in message
         page.until(lambda: page.texts(".attempt .badge") == ["Failed", "Failed"])
         assert "ada" in page.texts(".attempt")[0]
 
@@ -385,8 +389,45 @@ def test_the_applications_csrf_check_is_not_reported_as_an_expired_login(app, he
     run_job(here, "payroll", "1", ago=60, took=1)
     app.page.until(app.page.jobs)
     app.page.click(".toggle", "payroll")
-    app.site.checks_csrf = True
-    assert "exempt the dashboard" in click(app.page, "pause")
+    app.site.action_answer = "403 Forbidden", [("Content-Type", "text/html")], b"<p>Invalid token"
+    assert "exempt the admin page" in click(app.page, "pause")
+
+
+def test_a_gateway_error_leaves_the_result_of_an_action_open(app, here):
+    run_job(here, "payroll", "1", ago=60, took=1)
+    app.page.until(app.page.jobs)
+    app.page.click(".toggle", "payroll")
+    for status, body in (502, b"<p>Bad Gateway"), (503, b""), (504, b'{"message": "Endpoint request timed out"}'):
+        app.site.action_answer = f"{status} Error", [], body
+        assert f"(status {status}). Check whether the action took effect" in click(app.page, "pause")
+
+
+def test_the_reason_of_a_pause_ends_at_its_limit(app, here):
+    run_job(here, "payroll", "1", ago=60, took=1)
+    app.page.until(app.page.jobs)
+    app.page.click(".toggle", "payroll")
+    app.page.find("[name=reason]").click()
+    app.page.driver.execute_cdp_cmd("Input.insertText", {"text": "é" * 9000})
+    assert "is paused" in click(app.page, "pause")
+    app.page.until(lambda: app.page.fact("Reason") == "é" * TEXT_LENGTH_MAX)
+
+
+def test_the_guides_redirect_stays_under_the_sub_path_of_a_proxy(browser, here):
+    app = FastAPI()
+    app.mount("/coord", dashboard.asgi(here, authorize=lambda scope: "ada"))
+    (redirect,) = [block for block in blocks(read("operating-jobs")) if "add_route" in block]
+    exec(redirect, {"app": app})
+
+    async def proxy(scope, receive, send):
+        if scope["type"] == "http":
+            is_proxied = scope["path"].startswith("/shop/")
+            scope = scope | {"path": scope["path"].removeprefix("/shop") if is_proxied else "/elsewhere"}
+        await app(scope, receive, send)
+
+    with serving_asgi(proxy) as origin:
+        page = Page(browser, f"{origin}/shop/coord")
+        assert browser.current_url == f"{origin}/shop/coord/"
+        page.until(lambda: page.text("#problems"), "the first data")
 
 
 def test_the_page_shows_why_its_data_is_stale(browser, here):

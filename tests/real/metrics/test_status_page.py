@@ -245,7 +245,7 @@ def check_the_report_of_an_elastic_group(page):
         assert (page.fact("Learners"), page.fact("Spares")) == ("1", "12")
         assert re.sub(r"\d+ min", "N min", page.text("#notice")) == (
             "The group was recovered from a lost majority N min ago. Acknowledged writes may be lost. "
-            f"This host: {HOSTILE}."
+            f"This machine: {HOSTILE}."
         )
         elastic.update(spares=None, spare_count=None, started_empty=now)
         page.until(lambda: page.fact("Spares") == "see Raft leader", "a follower shows no count of spares")

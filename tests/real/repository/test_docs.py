@@ -90,7 +90,7 @@ def test_the_code_of_a_page_prints_the_expected_output(page: str, workdir: Path)
     if page == "locks":  # contrib/test_django_plugin.py runs the examples that need a project
         code = [block for block in code if "from shop." not in block]
     if page == "operating-jobs":  # test_application_recipes.py runs the mounts, which need an application
-        code = [block for block in code if "flags/" not in block]
+        code = [block for block in code if "flags/" not in block and "add_route" not in block]
     if page == "elections":  # test_guide_effects.py runs the async loop, which needs another coordinator
         code = [block for block in code if "async def" not in block]
         code = [block for block in code if "BackgroundScheduler" not in block]  # elections/test_yielding.py runs it

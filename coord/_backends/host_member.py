@@ -108,7 +108,7 @@ class HostMember(MemberBackend):
 
     def lost_error(self, path: str) -> CoordError:
         """Return the error for the loss of this member's data directory."""
-        return directory_lost(path, self._deployment, self.name)
+        return directory_lost(path, self._deployment, self.name, self._own_address)
 
     def obstacle_to_move(self) -> str:
         """Return the reason why the member cannot move to another process now, or ""."""

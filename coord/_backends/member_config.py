@@ -262,7 +262,7 @@ def _check_voters(config: MemberConfig, dns: DnsSeeds | None) -> None:
     if type(voters) is not int or voters not in VOTERS:
         raise ConfigurationError(
             f"voters={voters!r}: expected 3, 5 or 7. An even number tolerates no more failures than the odd number "
-            "below it. For one or two replicas, pass voters=3 and expect=1."
+            "below it. For one or two replicas, pass voters=3 and expect=1, and remove expect once you run three."
         )
     if config.peers is not None:
         raise ConfigurationError(

@@ -111,11 +111,11 @@ def from_env(
         qualified HOST with a trailing dot, such as `orders.shop.svc.cluster.local.`. A slow name server does not
         delay the member.
     expect: how many of `peers` must be running to bootstrap the group. It must be a majority, and defaults to all.
-        With fewer than all, members with wiped disks can create a second group. With `seeds`, this is the number
-        of seeds that must report that they have no data. It must then be more than half of them, and defaults to
-        all. A member need not list itself in `seeds`. If `expect` is one greater than the number of seeds, as with
-        two addresses and `expect=3`, the member's own address counts as the missing seed. With an even higher
-        `expect`, the process can only join a group.
+        With fewer than all, members with wiped disks can create a second group, so remove the setting once the
+        group has started. With `seeds`, this is the number of seeds that must report that they have no data. It must
+        then be more than half of them, and defaults to all. A member need not list itself in `seeds`. If `expect` is
+        one greater than the number of seeds, as with two addresses and `expect=3`, the member's own address counts as
+        the missing seed. With an even higher `expect`, the process can only join a group.
     voters: the number of voters to maintain: 3, 5 or 7. The group then adds, promotes and removes members
         automatically. Requires `seeds` and `data_dir`, but the directory is disposable. With None, the membership
         changes only on request. Cannot be combined with `peers` or `leave_on_stop`. If the group has too many

@@ -50,7 +50,7 @@ spec:
             - {name: COORD_DATA_DIR, value: /state/coord}
             - {name: COORD_SEEDS, value: "dns+tcp://orders-coord:7400"}  # the headless Service
             - {name: COORD_VOTERS, value: "3"}
-            - {name: COORD_EXPECT, value: "1"}  # a rollout starts one pod at a time, so the first must bootstrap the group
+            - {name: COORD_EXPECT, value: "1"}  # keep this: a rollout starts one pod at a time, so the first must bootstrap the group
             - {name: COORD_METRICS, value: "0.0.0.0:9464"}
             - {name: COORD_SECRET, valueFrom: {secretKeyRef: {name: orders, key: coord}}}
           ports: [{containerPort: 8000}, {containerPort: 7400}, {containerPort: 9464}]

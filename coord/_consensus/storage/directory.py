@@ -142,6 +142,8 @@ class DataDirectory:
         self.identity = identity
         #: Selects the remedy in errors about damaged data.
         self.deployment = Deployment.UNKNOWN
+        #: The member's address, for the command in that remedy.
+        self.address = ""
         self._lock = lock
 
     @property
@@ -230,6 +232,7 @@ def open_directory(
     mint: Callable[[], int],
     files: Files | None = None,
     deployment: Deployment = Deployment.UNKNOWN,
+    address: str = "",
 ) -> DataDirectory:
     """Lock the data directory at `path` for this process, and check that it belongs to this member.
 
@@ -242,7 +245,7 @@ def open_directory(
     """
     disk: Files = OsFiles() if files is None else files
     path = without_trailing_slash(path)
-    remedy = how_to_replace_data(deployment, name)
+    remedy = how_to_replace_data(deployment, name, address)
     make(disk, path)
     refuse_foreign(disk, path, remedy)
     lock = take_lock(disk, path)
@@ -263,6 +266,7 @@ def open_directory(
         raise
     directory = DataDirectory(disk, path, lock, found)
     directory.deployment = deployment
+    directory.address = address
     return directory
 
 
@@ -289,12 +293,12 @@ def is_locked(path: str) -> bool:
     return False
 
 
-def directory_lost(path: str, deployment: Deployment, name: str) -> StorageError:
+def directory_lost(path: str, deployment: Deployment, name: str, address: str) -> StorageError:
     """Return the error to raise when a data directory has disappeared while it was in use."""
     return StorageError(
         f"data_dir {path!r} was deleted, moved or replaced while it was in use. Another process may now be running as "
         "this member, so the member has stopped in this process. Put the directory back if you can. If not, "
-        f"treat its data as lost. {how_to_replace_data(deployment, name)}"
+        f"treat its data as lost. {how_to_replace_data(deployment, name, address)}"
     )
 
 

@@ -102,7 +102,8 @@ class DnsBootstrap(Bootstrap):
         if len(processes) < expect:
             return (
                 f"DNS lists {len(processes)} of the {expect} expected machines. Start more machines. To start an empty "
-                "group with fewer machines, lower the expect setting"
+                "group with fewer machines, lower COORD_EXPECT (expect=). Restore it once the group has started, "
+                "unless every start has so few machines"
             )
         settle = _SETTLE * replica.options.election_timeout[1]
         if seed_list.unchanged_for() < settle:

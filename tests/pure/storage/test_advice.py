@@ -33,7 +33,9 @@ def test_the_error_of_a_start_names_only_remedies_that_work(settings: dict, expe
     deployment = configured_deployment(MemberConfig(name="a", **settings))
     mint = counter_mint()
     try:
-        data = open_directory(PATH, group="g", name="a", fingerprint=77, mint=mint, files=disk, deployment=deployment)
+        data = open_directory(
+            PATH, group="g", name="a", fingerprint=77, mint=mint, files=disk, deployment=deployment, address=BIND
+        )
     except StorageError as error:
         text = str(error)
     else:
@@ -41,6 +43,7 @@ def test_the_error_of_a_start_names_only_remedies_that_work(settings: dict, expe
         storage.recover()
         text = str(storage.failure)
     assert [remedy for remedy in REMEDIES if remedy in text] == expected
+    assert text.count("coord member ") == text.count(f" a {BIND}`"), "a command lacks the address"
 
 
 def test_a_learner_of_a_single_voter_can_be_replaced() -> None:

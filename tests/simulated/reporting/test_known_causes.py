@@ -42,13 +42,14 @@ def test_an_emptied_majority_is_sent_to_a_recovery():
     assert "it refuses b, c because of a new or replaced data directory" in advice["a"]
     assert "no response" not in advice["a"] and "network" not in advice["a"]
     assert "coord recover --force-new-cluster" in advice["a"]
-    assert "That needs a leader" in advice["b"] and "restore a backup" in advice["b"]
+    assert all(f"`coord member add {name} {address_of(name)}`" in advice["a"] for name in "bc")
+    assert "That needs a Raft leader" in advice["b"] and "restore a backup" in advice["b"]
 
 
 def test_a_group_that_a_stopped_member_can_save_is_not_sent_to_a_recovery():
     advice = advice_after(emptied="b", stopped="c")["a"]
     assert "there is no response from c; it refuses b " in advice
-    assert "Start any stopped host" in advice and "--force-new-cluster" not in advice
+    assert "Start any stopped machine" in advice and "--force-new-cluster" not in advice
 
 
 @pytest.fixture
@@ -68,7 +69,7 @@ def test_a_member_that_cannot_answer_its_leader_shows_the_error_while_it_lasts(s
     signal(site, host, DOWN, site.leader)
     site.advance(20)
     assert site.problems(host) == ["notice: unknown: g"]
-    assert "has no connection to leader" in next(member_problems("g", site.facts(host))).text
+    assert "has no connection to Raft leader" in next(member_problems("g", site.facts(host))).text
 
     signal(site, host, LOOKUP, site.leader, NO_DNS)
     assert site.problems(host) == [f"critical: link: {host}"]

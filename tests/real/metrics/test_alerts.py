@@ -121,6 +121,10 @@ CASES = {
 #: Further changes, and the only alert that fires, if any.
 SCENARIOS = {
     "healthy group": ({}, None),
+    "rebuilt members wait to be added to a recovered one": (
+        {of("coord_raft_quorum_size", "a"): steady(1)} | all_of("coord_raft_voter", steady(0), "bc"),
+        None,
+    ),
     "brief problem": (all_of("coord_problem", step(0, 1, 37), kind="moved"), None),
     "problem of a node that keeps crashing": (
         {of("coord_problem", "a", kind="moved"): "1 stale " * 22},

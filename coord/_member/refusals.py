@@ -51,6 +51,8 @@ class Refusals:
         #: Incarnations of the peers from other groups that were sent a response since `_answered_since`.
         self._answered: set[int] = set()
         self._answered_since = float("-inf")
+        #: Incarnations of the peers that `answer_unlisted` has answered.
+        self._unlisted: set[int] = set()
         self._had_leader = False
         self._yields = False
 
@@ -102,10 +104,16 @@ class Refusals:
         Such a peer has this group's fingerprint if its `peers` are the initial members, as after `coord recover`. Its
         frames then pass the check that leads to `answer`.
         """
-        replica = self._replica
-        is_unlisted = replica.core.leader is not None and sender.name not in replica.core.membership.members
-        if is_unlisted and not sender.group_number and not replica.seeds.voters:
+        core = self._replica.core
+        if sender.group_number or self._replica.seeds.voters:
+            return
+        if core.leader is not None and sender.name not in core.membership.members:
+            if len(self._unlisted) >= UNKNOWN_PEERS_MAX:
+                self._unlisted.clear()
+            self._unlisted.add(sender.incarnation)
             self.answer(sender)
+        elif sender.incarnation in self._unlisted and core.membership.has(sender.name, sender.incarnation):
+            self.answer(sender)  # otherwise, a peer that was added at a wrong address would still ask to be added
 
     def foreign_members(self) -> list[str]:
         """Return the members that keep sending as members of another group of this name. Any thread may call this."""

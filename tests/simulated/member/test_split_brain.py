@@ -258,10 +258,12 @@ def test_an_unlisted_member_gets_the_command_that_adds_it(name, peers, join, cap
     assert "member add" not in machines.advice(name)
 
 
-def test_a_member_that_was_added_at_a_wrong_address_is_not_sent_to_add_it_again():
-    machines = recovered_on_c().up("d", "cd", join=True).wait(10)
-    machines.change("c", ADD, "d", address_of("e")).wait(10)
-    assert "member add" not in machines.advice("d") and "is waiting for 'd' to join" in machines.advice("d")
+@pytest.mark.parametrize(("name", "peers"), [("a", "abc"), ("d", "cd")], ids=["rebuilt", "new"])
+def test_a_member_that_was_added_at_a_wrong_address_is_not_sent_to_add_it_again(name, peers):
+    machines = recovered_on_c().wipe(name).up(name, peers, join=True).wait(10)
+    machines.change("c", ADD, name, address_of("e")).wait(10)
+    advice = machines.advice(name)
+    assert "member add" not in advice and f"is waiting for {name!r} to join" in advice
 
 
 def test_a_listed_member_without_its_data_gets_the_command_that_replaces_it():

@@ -225,7 +225,8 @@ def check_a_dead_member(page, workers):
     members = [row[:3] for row in page.rows("members")]
     assert members[2] == ["web-3", "follower", "down"]
     assert page.fact("Failures tolerated") == "0"
-    assert "coord member replace web-3 ADDRESS" in page.texts("#problems code")
+    assert any(re.fullmatch(r"coord member replace web-3 \w+://\S+", code) for code in page.texts("#problems code"))
+    assert "HOST:PORT" not in page.text("#problems")
 
 
 def check_the_report_of_an_elastic_group(page):

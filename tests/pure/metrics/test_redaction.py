@@ -6,10 +6,10 @@ from urllib.error import HTTPError
 import pytest
 
 import coord
-from coord._extensions.jobs import rules
 from coord._features.stacks import describe
 from coord._records.cancelled_run import CancelledRun
 from coord._records.job_attempts import stored_error
+from coord._records.job_record import CRASHED
 from coord._reporting.redaction import redacted_cancelled_run, redacted_error, redacted_report
 
 
@@ -67,7 +67,7 @@ def test_the_errors_that_earlier_releases_have_stored(stored, shown):
     "reason",
     [
         "",
-        rules._CRASHED,
+        CRASHED,
         "cancelled",
         "cancelled by ada",
         "exceeded its time_limit of 0.5 s",

@@ -152,7 +152,8 @@ def test_a_job_whose_calls_exceed_its_quota_is_a_problem_that_hides_no_other(lim
         assert states[0] == [] and ["nearly full"] in states and states[-1] == ["full"]
         quota, late = find_problems(replace(quota_facts(node), jobs=LATE))
     assert (quota.kind, quota.name, late.kind) == ("writes", "charge", "overdue")
-    assert quota.remedy.startswith(f"Raise {next(iter(limit))} ")
+    ((option, value),) = limit.items()
+    assert quota.remedy.startswith(f"To raise the limit, set {option}={2 * value} in COORD_OPTIONS ")
 
 
 def test_too_many_job_names_are_a_problem():

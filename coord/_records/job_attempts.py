@@ -5,9 +5,9 @@ from operator import itemgetter
 from typing import NamedTuple
 
 from coord._logs.tracebacks import without_library_frames
-from coord._records.job_record import RUNNING, RunRecord
+from coord._records.job_record import CRASHED, RUNNING, RunRecord
 from coord._records.job_state import StoredRun
-from coord._records.job_summary import INTERRUPTED, known_end, summarize
+from coord._records.job_summary import INTERRUPTED, JobSummary, summarize
 from coord._text.passwords import without_passwords
 from coord._text.strings import shortened, shortened_lines
 
@@ -26,7 +26,6 @@ class Attempt(NamedTuple):
     state: str
     worker: str
     began: float
-    #: None if the attempt is running, or if its end is unknown.
     ended: float | None
     error: str
     traceback: str
@@ -43,6 +42,11 @@ class Attempt(NamedTuple):
 
 #: An attempt, after a sort key for its place in the job's history.
 type PlacedAttempt = tuple[tuple[int, int, float, int], Attempt]
+
+
+def known_end(run: Attempt | JobSummary) -> float | None:
+    """Return when the run ended, or None if it is running or was interrupted at an unknown time."""
+    return None if run.error == CRASHED else run.ended
 
 
 def stored_error(text: str) -> str:
@@ -87,7 +91,4 @@ def _attempts(path: str, record: RunRecord) -> Iterator[tuple[RunRecord, Attempt
             state = INTERRUPTED if run.state == RUNNING and fields is not record else run.state
             retry_at = None if fields.is_last else fields.retry_at
             details = run.error, stored_traceback(fields.traceback), fields.triggered_by, retry_at, fields.is_last
-            yield (
-                fields,
-                Attempt(run.key, run.tries, state, run.by, run.began, known_end(run), *details, fields.grace_end),
-            )
+            yield fields, Attempt(run.key, run.tries, state, run.by, run.began, run.ended, *details, fields.grace_end)

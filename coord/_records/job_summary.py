@@ -6,7 +6,7 @@ from typing import NamedTuple
 from urllib.parse import quote, unquote
 
 from coord._consensus.machine.job_usage import RECORDS as RECORDS
-from coord._records.job_record import CRASHED, DONE, RUNNING, RunRecord
+from coord._records.job_record import DONE, RUNNING, RunRecord
 
 #: Never stored: the state of a run whose record is RUNNING although its worker no longer holds the job's lock.
 INTERRUPTED = "interrupted"
@@ -57,11 +57,6 @@ class JobSummary(NamedTuple):
     error: str
     #: Only for a job whose keys are identifiers.
     keys: KeyCounts | None = None
-
-
-def known_end(run: JobSummary) -> float | None:
-    """Return when the run ended, or None if it is running or was interrupted at an unknown time."""
-    return None if run.error == CRASHED else run.ended
 
 
 def record_path(name: str, key: str) -> str:

@@ -5,7 +5,7 @@ from typing import Any
 from coord._consensus.names import item_of
 from coord._extensions.jobs.records import PAUSED, RUNNING
 from coord._extensions.jobs.successes import due_of
-from coord._records.job_attempts import Attempt
+from coord._records.job_attempts import Attempt, known_end
 from coord._records.set_summary import COUNTED, SetSummary
 from coord._records.timetable import period_key
 from coord._reporting.job_outlook import abandoned_run, is_given_up, is_single_run, next_due, retry_time
@@ -101,6 +101,6 @@ def attempt_row(attempt: Attempt, now: float, tracebacks: bool) -> dict[str, Any
 
 
 def _run(attempt: Attempt, now: float) -> dict[str, Any]:
-    ended = now if attempt.state == RUNNING else attempt.ended
+    ended = now if attempt.state == RUNNING else known_end(attempt)
     seconds = None if ended is None else round(max(0.0, ended - attempt.began), 3)
     return {"state": attempt.state, "started": round(attempt.began, 3), "seconds": seconds}

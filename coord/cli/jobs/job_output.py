@@ -8,7 +8,7 @@ from coord._consensus.names import item_of, set_of
 from coord._extensions.dashboard.job_rows import counts_text, item_row
 from coord._extensions.jobs.records import DONE, PAUSED, RUNNING
 from coord._platform.clock import timestamp
-from coord._records.job_attempts import Attempt
+from coord._records.job_attempts import Attempt, known_end
 from coord._records.job_pause import Pause
 from coord._records.job_trigger import run_command
 from coord._records.set_summary import SetSummary
@@ -143,5 +143,5 @@ def _result(attempt: Attempt) -> str:
 
 
 def _took(attempt: Attempt) -> str:
-    ended = timestamp() if attempt.state == RUNNING else attempt.ended
+    ended = timestamp() if attempt.state == RUNNING else known_end(attempt)
     return "-" if ended is None else f"{max(0.0, ended - attempt.began):.1f}s"

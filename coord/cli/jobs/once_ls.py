@@ -12,8 +12,9 @@ lazy from coord._backends.control.client import Unreachable
 lazy from coord._consensus.names import is_part, key_job
 lazy from coord._extensions.dashboard.job_rows import counts_text
 lazy from coord._extensions.jobs.listing import JobRuns, overview_of, records_of, runs_of
+lazy from coord._records.job_attempts import known_end
 lazy from coord._records.job_state import JobHolder
-lazy from coord._records.job_summary import JobSummary, known_end
+lazy from coord._records.job_summary import JobSummary
 lazy from coord._records.schedule_summary import ScheduleSummary
 lazy from coord._records.set_summary import Overview
 lazy from coord._records.timetable import SCHEDULES, period_key

@@ -12,10 +12,11 @@ from coord._extensions.dashboard.job_rows import job_row
 from coord._extensions.jobs.listing import list_jobs
 from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.calls.caller import caller_of
+from coord._records.job_summary import record_path
 from coord._records.timetable import period_key
 from coord._reporting.facts import Facts
 from coord._reporting.work_problems import work_problems
-from coord.cli.jobs import job, job_output
+from coord.cli.jobs import job, job_output, once_ls
 from simulated.jobs.clients import ClientDeployment
 from simulated.jobs.deployment import DAY, HOUR, NOON
 from simulated.jobs.edits import moment
@@ -211,8 +212,30 @@ def test_an_interrupted_manual_run_shows_the_pending_retry_and_no_duration(site,
     # The worker has recorded the repeated interruption as a failure, long after it happened.
     assert [(run["state"], run["seconds"]) for run in row()["runs"][1:]] == [("interrupted", None), ("failed", None)]
     assert command("coord job show job").count("duration -") == 2
+    status = list_jobs(store_of(site))["job"]
+    assert once_ls._run_row(status.summary)[-2] == "-"
+    failed = job_output.as_json("job", status)["attempts"][0]
+    assert failed["ended"] > failed["began"], "scripts may rely on the end of a failed attempt"
     site.run_until(row()["retry_at"] + 10)
     assert len(site.runs) == 4
+
+
+def test_a_manual_run_that_has_ended_stores_no_earlier_delay(site):
+    def stored():
+        return site[site.names[0]].config.get(record_path("job", period_key(NOON + 12 * HOUR)))
+
+    def work(run):
+        delays.append(stored().get("delayed_until"))
+        if len(site.runs) == 1:
+            fail(run)
+
+    delays = []
+    daily = site.declare(DAY, work=work, retry=200)
+    site.skip_to(NOON + 12 * HOUR + 1)
+    site.group.run(5)
+    daily.trigger(timeout=60)
+    assert delays[0] is None and delays[1] > site.now
+    assert stored()["state"] == "done" and "delayed_until" not in stored()
 
 
 def test_an_interrupted_run_without_a_delay_is_retried_now(site):

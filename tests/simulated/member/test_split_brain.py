@@ -272,6 +272,25 @@ def test_a_listed_member_without_its_data_gets_the_command_that_replaces_it():
     assert f"`coord member replace a {address_of('a')}`" in advice and "member add" not in advice
 
 
+def test_an_emptied_member_of_a_group_that_has_grown_gets_the_command_that_replaces_it():
+    machines = Machines().up("abc", "abc").expect("abc").up("d", "abcd", join=True).change("a", ADD, "d").expect("abcd")
+    advice = machines.wipe("a").up("a", "abcd").wait(10).advice("a")
+    assert f"`coord member replace a {address_of('a')}`" in advice and "Check COORD_PEERS" in advice
+    assert "two groups" not in advice
+
+
+def test_a_group_without_a_leader_is_not_reported_to_have_one():
+    machines = Machines().up("abc", "abc").expect("abc").down("bc").wait(10).up("d", "abcd", join=True).wait(10)
+    advice = machines.advice("d")
+    assert "a knows no member 'd'" in advice and "which has a Raft leader" not in advice
+
+
+def test_a_member_without_data_is_not_a_second_group(caplog):
+    machines = Machines().up("de", "de").expect("de").up("c", "c").expect("cde").wipe("d").up("d", "cde").wait(10)
+    assert set(machines.processes["d"].replica.refusals.from_other_groups) == {"c", "e"}
+    assert "two groups" not in caplog.text + machines.advice("d")
+
+
 def test_a_first_start_that_waits_for_its_peers_says_when_to_remove_the_shortcut():
     advice = Machines().up("ab", "abc").down("b").wait(10).advice("a")
     assert "COORD_EXPECT" in advice and "Remove that setting once the group has started" in advice
@@ -286,6 +305,8 @@ def test_neither_of_two_groups_with_the_same_members_advises_discarding_data():
         advice = machines.advice(name)
         assert "there are two groups" in advice and '"Two groups" in docs/operations/recovery.md' in advice
         assert "member replace" not in advice and "original data" not in advice
+    advice = machines.down("a").wait(20).advice(leader)
+    assert "does not respond" in advice and "two groups" not in advice
 
 
 @pytest.mark.parametrize("has_run", [False, True], ids=["restarted", "partitioned"])

@@ -29,6 +29,8 @@ def test_the_member_keeps_its_stored_address(bind, is_old_release, monkeypatch):
         group.run(5)
         group[name].config["key"] = 2
         assert bind not in {member.address for member in group.leader().cluster.members()}
+        # Remedies print these addresses in commands for other machines.
+        assert bind not in replica.member_of(caller_of(group[name]).loop).status.facts()["addresses"].values()
     assert is_old_release or "COORD_PEERS" in warnings[0]
 
 

@@ -43,6 +43,7 @@ def test_an_emptied_majority_is_sent_to_a_recovery():
     assert "no response" not in advice["a"] and "network" not in advice["a"]
     assert "coord recover --force-new-cluster" in advice["a"]
     assert all(f"`coord member add {name} {address_of(name)}`" in advice["a"] for name in "bc")
+    assert "member add a" not in advice["a"]
     assert "That needs a Raft leader" in advice["b"] and "restore a backup" in advice["b"]
 
 

@@ -170,7 +170,7 @@ def _change_behind_another(misuse: Misuse) -> None:
         # On a busy machine, the first change may not have started. Then the second one is pending instead.
         "OutcomeUnknown: .*; pending: y$",
         # Or the leader, without answers from its followers, has stepped down, or its thread did not run in time.
-        "Unavailable: (no leader|.*starved)",
+        "Unavailable: .*(could not reach a Raft leader|starved)",
     )
     with harness.action("both followers are paused", disturbs=True):
         for follower in followers:

@@ -25,7 +25,7 @@ class Deployment(Enum):
 
 _RESTORE = (
     "Stop the application, move the data directory away, restore a backup with `coord snapshot restore FILE -d DIR`, "
-    "and start the application."
+    "and start the application. Restore as the application's user, or give that user the new directory with chown."
 )
 _EMPTY = "Stop the application on the machine of {name}, and move its data directory away."
 _JOIN = "COORD_JOIN=1 (join=True for coord.open and coord.Node)"
@@ -55,8 +55,8 @@ _REPLACE = {
     ),
     Deployment.UNKNOWN: (
         "If this is the group's only member, move the data directory away and restore a backup with "
-        '`coord snapshot restore FILE -d DIR`. Otherwise, replace the member as in "Damaged or deleted data" in '
-        "docs/operations/recovery.md."
+        "`coord snapshot restore FILE -d DIR`, as the application's user. Otherwise, replace the member as in "
+        '"Damaged or deleted data" in docs/operations/recovery.md.'
     ),
 }
 

@@ -44,6 +44,7 @@ GRANT_SCHEMA = "Have an administrator run the SQL that `coord schema --role {rol
 RESTORE_TABLES = (
     "If a restore is running, wait for it. To restore the tables from a dump, run "
     '`pg_restore --clean --if-exists --single-transaction --schema=coord --dbname "$ADMIN_URL" FILE`. '
+    'For a backup from `coord snapshot save`, follow "A restore on PostgreSQL" in docs/operations/recovery.md. '
     "To start empty instead, which discards all groups in this database, stop the application, run "
     """`psql "$ADMIN_URL" -c 'DROP SCHEMA coord CASCADE'`{then}, and start the application."""
 )

@@ -61,7 +61,7 @@ def restore(args: argparse.Namespace, settings: Settings, saved: BackupMetadata,
         return OK
     print(printable(f"restored group {settings.group} in {shown}, with the state at entry {saved.index}"))
     print(f"lock grants begin in about {delay:.0f} s; until then, jobs and calls that take a lock wait")
-    print("make sure that no process uses the old group: it is still open, and would run every job again")
+    print("if the old group still exists elsewhere, make sure that no process uses it, or jobs run in both groups")
     return OK
 
 

@@ -59,6 +59,7 @@ def test_both_ways_out_after_the_tables_were_dropped(postgres, connect, tmp_path
             log_in(parse(url), may_install=True)
         fix = findings("--endpoints", url)[1]["database"]["fix"]
         assert fix.removesuffix(".") in str(refused.value)
+        assert '"A restore on PostgreSQL"' in fix, "the backup that the manual recommends is not a dump"
         (sentence,) = [one for one in fix.split(". ") if one.startswith(way)]
         variables = f"PATH={Path(program('psql')).parent}:$PATH", f"ADMIN_URL={admin_url}"
         quiet = "export PGOPTIONS=-cclient_min_messages=warning"

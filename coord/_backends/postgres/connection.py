@@ -55,7 +55,7 @@ class Connection(Wakeups):
         self._appended = 0
         #: No other process has appended between its last two rows, so an offer would probably be wasted.
         self._is_sole_writer = True
-        #: The schema had the current revision at the login. Older ones would lock both tables, and ignore the offer.
+        #: The schema supported offers at the login. Older revisions would lock both tables, and ignore the offer.
         self._takes_offers = False
         self._is_writing = self._is_closed = False
 
@@ -97,7 +97,7 @@ class Connection(Wakeups):
         self._open, self.listens, self.has_recovered = login.dialed, login.listens, login.has_recovered
         self.refusal, self.server = None, f"{login.connection.info.host}:{login.connection.info.port}"
         self.is_schema_missing = False
-        self._takes_offers = login.revision >= schema.REVISION
+        self._takes_offers = login.revision >= schema.OFFERS_REVISION
         try:
             self._fd = duplicate(login.connection.pgconn.socket)
         except OSError as error:

@@ -13,8 +13,10 @@ from textwrap import indent
 VERSION = 1
 #: Counts the changes that older releases can use, and that this release can do without. They only replace the bodies of
 #: functions, which locks no table, needs no new privilege, and does not affect logical replication.
-REVISION = 3
-#: The older revisions are `OUTDATED`. This one lacks only the offers, so it is merely slower.
+REVISION = 4
+#: The first revision with offers.
+OFFERS_REVISION = 3
+#: The older revisions are `OUTDATED`. From this one on, they are merely slower than `REVISION`.
 SAFE_REVISION = 2
 #: The oldest supported server, which introduced `pg_current_xact_id`.
 OLDEST_SERVER = 13
@@ -40,7 +42,8 @@ _IS_INTACT = "started IN (stamp, pg_postmaster_start_time()) AND xmin = writer"
 _ARRIVAL = "(date_part('epoch', statement_timestamp()) * 1e6)::bigint"
 #: Only the committer learns that its wait for a synchronous standby was cancelled, so it must not commit for others.
 _HAS_NO_STANDBY = "current_setting('synchronous_standby_names') = ''"
-#: Microseconds after which a snapshot deletes an offer. Deleting a recent one would block the append that takes it.
+#: Microseconds after which no append takes an offer. A new epoch deletes the younger offers, and a snapshot the older
+#: ones. If a snapshot deleted a younger one, it would block the append that takes it.
 _OFFER_AGE = 60_000_000
 #: Waiting for a table could deadlock with `pg_restore --single-transaction`, which locks them in the other order.
 _LOCK_TABLES = "LOCK coord.log, coord.snapshot IN ROW EXCLUSIVE MODE NOWAIT"
@@ -118,8 +121,9 @@ BEGIN
     locked := (date_part('epoch', clock_timestamp()) * 1e6)::bigint;
     INSERT INTO coord.log VALUES (own, locked * 1000, stamp, pg_current_xact_id()::xid, name, data);
     IF begins_epoch THEN
-        -- These offers were checked against a log that may have been replaced.
-        DELETE FROM coord.snapshot s WHERE group_name = name AND s.position < 0;
+        -- These offers were checked against a log that may have been replaced. No append takes the older ones, and
+        -- behind a long transaction, their range contains every offer that has been deleted since it began.
+        DELETE FROM coord.snapshot s WHERE group_name = name AND s.position <= {_OFFER_AGE} - locked;
     ELSIF shares THEN
         BEGIN
             {_LOCK_TABLES};
@@ -135,7 +139,7 @@ BEGIN
             INSERT INTO coord.log
             SELECT own + row_number() OVER (ORDER BY o.position DESC), locked * 1000,
                 stamp, pg_current_xact_id()::xid, name, body
-            FROM offers o WHERE o.position >= -locked AND body <> data;
+            FROM offers o WHERE o.position BETWEEN -locked AND {_OFFER_AGE} - locked AND body <> data;
         END IF;
     END IF;
     RETURN own;

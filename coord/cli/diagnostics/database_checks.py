@@ -66,7 +66,7 @@ def _check_server(database: Database) -> Iterator[Finding]:
     revision = database.login.revision
     found = "the schema coord is up to date"
     if revision < schema.REVISION:
-        found = "the schema coord is from an older release, which is safe, but slower with many concurrent writes"
+        found = "the schema coord is from an older release, which is safe, but can be slower"
     yield warn_unless(
         "schema",
         revision >= schema.SAFE_REVISION,

@@ -28,6 +28,8 @@ WAITING = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'advisory' ORDER 
 NO_LOCK_TIMEOUT = "ALTER FUNCTION coord.append RESET lock_timeout"
 #: In the unit of an offer's position.
 HOUR = 3600 * 10**6
+#: The stored output of `coord schema --role app`, by revision.
+SCHEMAS = {2: "schema-v11.sql.xz", 3: "schema-v12.sql.xz"}
 
 
 @contextmanager
@@ -157,13 +159,42 @@ def test_a_snapshot_deletes_only_old_offers(postgres, log):
     assert log.offers() == [b"recent"]
 
 
-def test_a_new_epoch_discards_the_offers(log):
+def test_a_new_epoch_discards_the_offers(postgres, log):
     with log.locked():
+        log.abandon(b"before a step of the clock")
+        postgres.ask(f"UPDATE coord.snapshot SET position = position - {HOUR} WHERE body LIKE 'before a%'", "one")
+        log.abandon(b"just before the epoch")
         epoch = log.queue(b"epoch", begins_epoch=True, may_offer=False)
         log.abandon(b"abandoned")
     assert epoch.result().appended == 2
     assert log.commits() == [[b"epoch"]]
     assert log.offers() == []
+
+
+def test_a_new_epoch_does_not_scan_the_old_offers_that_a_long_transaction_keeps(postgres, url, group, log):
+    name = sql.literal(group)
+    offers = f"SELECT {HOUR} - {schema._ARRIVAL} + n, 0, -1, {name}, '' FROM generate_series(1, 1000) n"
+    postgres.ask(f"INSERT INTO coord.snapshot {offers}", "one")
+    with psycopg.connect(url) as backup, psycopg.connect(url) as worker:
+        backup.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ
+        backup.execute("SELECT 1")
+        postgres.ask(f"DELETE FROM coord.snapshot WHERE group_name = {name}", "one")
+        assert worker.execute(sql.append(name, log.first, b"epoch", begins_epoch=True)).fetchone() == (2,)
+        scans = "SELECT pg_stat_get_xact_numscans(i), pg_stat_get_xact_tuples_returned(i) FROM to_regclass(%s) i"
+        assert worker.execute(scans, ["coord.snapshot_pkey"]).fetchone() == (1, 0)
+
+
+def test_an_offer_that_a_new_epoch_would_leave_is_not_taken(postgres, log):
+    """The first append has waited since before that offer. Every offer is too old here, so the test need not wait."""
+    try:
+        postgres.ask(schema._FUNCTIONS.replace(str(schema._OFFER_AGE), "0") + NO_LOCK_TIMEOUT, "one")
+        with log.locked():
+            futures = [log.queue(body) for body in (b"a", b"b")]
+            assert log.offers() == [b"a", b"b"]
+        assert [future.result().appended for future in futures] == [2, 3]
+        assert log.commits() == [[b"a"], [b"b"]]
+    finally:
+        postgres.ask(schema._FUNCTIONS, "one")
 
 
 def test_with_a_synchronous_standby_each_append_waits_for_its_own_commit(postgres, log):
@@ -226,30 +257,35 @@ def test_shared_writes_survive_a_crash(deploy, is_older):
     assert check_writes(deployment, final) == (len(keys), 0)
 
 
-def with_revision_2(postgres):
+def stored_schema(revision):
+    return lzma.decompress((STORED / SCHEMAS[revision]).read_bytes()).decode()
+
+
+def with_revision(postgres, revision):
     """Create a database whose schema the role may not upgrade. Return its name and URL."""
     name = f"d{secrets.token_hex(4)}"
     postgres.ask(f"CREATE DATABASE {name}")
     postgres.ask("ALTER DEFAULT PRIVILEGES REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC", name)
-    postgres.ask(lzma.decompress((STORED / "schema-v11.sql.xz").read_bytes()).decode(), name)
+    postgres.ask(stored_schema(revision), name)
     return name, f"postgresql://app@127.0.0.1:{postgres.port}/{name}"
 
 
-def test_no_offer_is_sent_to_revision_2(postgres, connect, monkeypatch):
-    """It would lock both tables for nothing, and could deadlock with a restore."""
-    name, url = with_revision_2(postgres)
+def test_offers_are_sent_from_revision_3_on(postgres, connect, monkeypatch):
+    """Revision 2 would lock both tables for nothing, and could deadlock with a restore."""
+    name, url = with_revision(postgres, 2)
     monkeypatch.setattr(sql, "offer", spy := Mock(wraps=sql.offer))
     for is_upgraded in False, True:
         for client in [connect(url), connect(url)] * 3:
             client.config.put("k", 1, timeout=MAX_WAIT)
         assert spy.called == is_upgraded
-        postgres.ask(schema.install(), name)
+        postgres.ask(stored_schema(3), name)
 
 
-def test_a_role_that_may_not_upgrade_revision_2_works_without_a_warning(postgres, group, connect, caplog):
-    name, url = with_revision_2(postgres)
+@pytest.mark.parametrize("older", [pytest.param(2, marks=pytest.mark.slow), 3])
+def test_a_role_that_may_not_upgrade_a_safe_revision_works_without_a_warning(postgres, group, connect, caplog, older):
+    name, url = with_revision(postgres, older)
     here = connect(url)
-    for revision, found in (2, "slower"), (schema.REVISION, "up to date"):
+    for revision, found in (older, "slower"), (schema.REVISION, "up to date"):
         assert postgres.ask(schema.FIND_REVISION, name) == [revision]
         assert here.config.put("k", revision, timeout=MAX_WAIT)
         finding = findings("--endpoints", url, "--group", group)[1]["schema"]
@@ -260,5 +296,6 @@ def test_a_role_that_may_not_upgrade_revision_2_works_without_a_warning(postgres
             database.run(sql.offer(database.literal, database.load()[0].last, b"row"))
         offers = postgres.ask("SELECT count(*) FROM coord.snapshot WHERE body = 'row'", name)
         assert offers == [int(revision > 2)]
+        postgres.ask("DELETE FROM coord.snapshot WHERE body = 'row'", name)
         postgres.ask(schema.install(), name)  # without a new grant
     assert "older release" not in caplog.text

@@ -12,7 +12,7 @@ from coord.testing.timeline import Timeline
 
 #: The Unix time at virtual time 0, which is the start of a minute.
 UNIX_START = 1_800_000_000
-#: The `lock_timeout` of an append, and the age at which a snapshot deletes an offer.
+#: The `lock_timeout` of an append, and the age after which no append takes an offer.
 _LOCK_SECONDS, _OFFER_SECONDS = 2.0, 60
 
 
@@ -85,8 +85,9 @@ class Database:
             is_allowed = self.is_intact and self._id_at(after.position) == after
         if not is_allowed:
             return 0
-        offers = () if begins_epoch else self.tables.offers
-        taken = sorted(offer for offer in offers if arrival <= offer.arrival <= locked)
+        oldest = locked - _OFFER_SECONDS * NANOSECONDS
+        offers = tuple(offer for offer in self.tables.offers if not begins_epoch or offer.arrival < oldest)
+        taken = sorted(offer for offer in offers if max(arrival, oldest) <= offer.arrival <= locked)
         batch = [Offer(arrival, body, after), *(offer for offer in taken if offer.body != body)]
         rows = [Row(RowId(head.position + number, locked), one.body) for number, one in enumerate(batch, 1)]
         self.is_intact = True

@@ -2,8 +2,7 @@
 
 import os
 import threading
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from contextvars import ContextVar
 from functools import wraps
 from typing import Any
@@ -18,15 +17,27 @@ from coord._platform.owners import is_on_event_loop
 _log = Log("coord.config")
 
 
-class _Call:
+class GatedCall:
+    """One call of a callback. A context manager would cost more than a short callback does."""
+
     def __init__(self, gate: CallbackGate) -> None:
         self.gate = gate
         self.pid = os.getpid()
         self.thread = threading.get_ident()
+        self._outer = _current.get()
+
+    def begin(self) -> bool:
+        """Return whether the call may start. Use this in a `try` statement whose `finally` clause calls `end`."""
+        _current.set(self)
+        return self.gate.admit(self)
+
+    def end(self) -> None:
+        _current.set(self._outer)  # `reset` would fail if the garbage collector ends a coroutine
+        self.gate.dismiss(self)
 
 
 #: The call that the running code is part of. The tasks that a callback starts inherit it.
-_current: ContextVar[_Call | None] = ContextVar("coord.callback", default=None)
+_current: ContextVar[GatedCall | None] = ContextVar("coord.callback", default=None)
 
 
 class CallbackGate:
@@ -37,7 +48,7 @@ class CallbackGate:
 
     def __init__(self) -> None:
         self._is_shut = False
-        self._calls: set[_Call] = set()
+        self._calls: set[GatedCall] = set()
         #: Each is called on any thread when a call has ended.
         self.listeners: set[Callable[[], None]] = set()
         #: Each cancels a running async call, from any thread.
@@ -48,24 +59,19 @@ class CallbackGate:
 
         @wraps(callback, updated=())
         def guarded(*arguments: Any) -> Any:
-            with self.admitting() as is_admitted:
-                return callback(*arguments) if is_admitted else None
+            call = GatedCall(self)
+            try:
+                return callback(*arguments) if call.begin() else None
+            finally:
+                call.end()
 
         return guarded
 
-    @contextmanager
-    def admitting(self) -> Iterator[bool]:
-        """Surround one call. Yields whether the call may start."""
-        call, outer = _Call(self), _current.get()
-        try:
-            self._calls.add(call)
-            _current.set(call)
-            yield not self._is_shut
-        finally:
-            _current.set(outer)  # `reset` would fail if the garbage collector ends a coroutine
-            self.dismiss(call)
+    def admit(self, call: GatedCall) -> bool:
+        self._calls.add(call)
+        return not self._is_shut
 
-    def dismiss(self, call: _Call) -> None:
+    def dismiss(self, call: GatedCall) -> None:
         self._calls.discard(call)
         for listener in self.listeners.copy():
             listener()

@@ -111,11 +111,12 @@ class _Delivery:
         self,
         bridge: Bridge,
         begin: Callable[[Callable[[object], None]], watches.Watch],
-        callback: Callable[[Event], object] | None,
+        callback: Callable[[Event], Any] | None,
         on_end: Callable[[CoordError | None], object] | None,
     ) -> None:
         self._bridge = bridge
         self.callback = callback
+        self._is_async = callback is not None and is_async(callback)
         self._on_end = on_end
         self.feed = AsyncFeed(bridge, partial(begin, self._notify), self._wake_readers, self._on_open, self._ended)
         self.readers: set[TaskWaiter] = set()
@@ -174,6 +175,8 @@ class _Delivery:
                 if (event := watch.take()) is not None:
                     if event.revision > self._opened_at:  # a busy watch may never run out of events
                         self._wake_readers()
+                    if self._is_async:
+                        return partial(self.callback, event)
                     return partial(self._invoke, self.callback, event)
             except CoordError as error:
                 if not isinstance(error, ClosedError):

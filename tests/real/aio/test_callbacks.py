@@ -3,6 +3,7 @@
 import asyncio
 import contextvars
 import threading
+from collections import Counter
 
 import pytest
 
@@ -267,6 +268,57 @@ def test_watch_callback_gets_events_in_order_and_survives_errors():
             assert (await ended.get(), seen) == (None, [0, 1, 2, 3, 4])
 
     run(main())
+
+
+def deliver(callback, count, factory=None):
+    """Call `callback(number, iterations)` through a pump. `iterations` counts those of the event loop."""
+
+    async def main():
+        loop, iterations, ended = asyncio.get_running_loop(), 0, asyncio.Event()
+
+        async def call(number):
+            if number == count - 1:
+                ended.set()
+            callback(number, iterations)
+
+        loop.set_task_factory(factory)
+        queued = Callbacks(set()).queued(call, "watch")
+        for number in range(count):
+            queued(number)
+        while not ended.is_set():
+            await asyncio.sleep(0)
+            iterations += 1
+
+    run(main())
+
+
+def test_calls_that_never_suspend_share_an_iteration_of_the_event_loop_for_a_limited_time(monkeypatch):
+    seen = []
+    monkeypatch.setattr("coord.aio.callbacks._SLICE_SECONDS", 10)
+    monkeypatch.setattr("coord.aio.callbacks.clock", lambda: len(seen))  # each call takes a second
+    deliver(lambda number, iterations: seen.append(iterations), 30)
+    assert list(Counter(seen).values()) == [10, 10, 10]
+
+
+@pytest.mark.parametrize("has_factory", [False, True], ids=["default", "task factory"])
+def test_each_call_has_its_own_task_and_context(has_factory):
+    variable, tasks, values, made = contextvars.ContextVar("variable", default=None), [], [], []
+
+    def factory(loop, coroutine, **options):
+        made.append(asyncio.Task(coroutine, loop=loop, **options))
+        return made[-1]
+
+    def callback(number, iterations):
+        tasks.append(asyncio.current_task())
+        values.append(variable.get())
+        variable.set(number)
+        if number % 2:
+            raise asyncio.CancelledError
+        tasks[-1].cancel()
+
+    deliver(callback, 4, factory if has_factory else None)
+    assert (len(set(tasks)), values) == (4, [None] * 4)
+    assert not has_factory or set(tasks) <= set(made)
 
 
 def test_events_wait_for_the_next_event_loop():

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from datetime import timedelta
-from functools import partial
+from functools import lru_cache, partial
 from operator import methodcaller
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, unquote
@@ -323,8 +323,14 @@ def members_in(prefix: str, reader: ConfigReader) -> dict[str, Any]:
     return {member: decode_value(value) for member, value in _present(prefix, reader.range(prefix)[1])}
 
 
+@lru_cache(maxsize=4096)
+def _name_of(part: str) -> str:
+    """Decode the last part of a member's key. With a colon in the name, this costs more than the rest of a listing."""
+    return unquote(part)
+
+
 def _present(prefix: str, rows: list[tuple[str, KeyRecord]]) -> list[tuple[str, bytes]]:
     parts = [(key[len(prefix) :], record) for key, record in rows]
     # A key with a slash belongs to another party whose name starts with this party's name. A key without a session was
     # written manually.
-    return sorted((unquote(part), record.value) for part, record in parts if "/" not in part and record.session)
+    return sorted((_name_of(part), record.value) for part, record in parts if "/" not in part and record.session)

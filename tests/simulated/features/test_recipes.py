@@ -1027,6 +1027,16 @@ def test_a_watcher_reads_the_party_once_when_many_leave_together(group: Group, m
     assert (sizes, len(reads)) == ([30, 15], 2)
 
 
+def test_repeated_listings_of_a_party_decode_each_name_once(group: Group, monkeypatch: pytest.MonkeyPatch) -> None:
+    names, decoded, unquote = ["10.0.0.1:8000", "größe/%41"], [], parties.unquote
+    for name in names:
+        Party(group["a"], "p", member=name).join()
+    parties._name_of.cache_clear()
+    monkeypatch.setattr(parties, "unquote", lambda part: decoded.append(part) or unquote(part))
+    assert [list(group["a"].party("p")) for _ in range(3)] == [names] * 3
+    assert len(decoded) == len(names)
+
+
 def test_nothing_remains_of_double_barriers_that_were_left(group: Group) -> None:
     node, before = group["a"], live_objects(Reconciler)
     for number in range(5):

@@ -2,6 +2,7 @@
 
 import copy
 import heapq
+import itertools
 import math
 import os
 import queue
@@ -140,18 +141,49 @@ def is_awaited() -> bool:
     return process is not None and process == os.getpid()
 
 
-#: The threads that wait for a task of asyncio, each with a function that returns whether that task needs the calling
+#: The strand that each thread is running, with its pid. See `coord._concurrency.strands`.
+_strands: dict[int, tuple[int, int]] = {}
+#: Returns negative numbers, which no thread has as its id.
+new_strand_id: Callable[[], int] = partial(next, itertools.count(-1, -1))
+
+
+@contextmanager
+def running_strand(strand: int) -> Iterator[None]:
+    """Make `strand` the `strand_id` of the current thread."""
+    number = threading.get_ident()
+    _strands[number] = strand, os.getpid()
+    try:
+        yield
+    finally:
+        _strands.pop(number, None)
+
+
+def strand_id() -> int:
+    """Return the id of the strand that the current thread is running, or else the thread's own id."""
+    number = threading.get_ident()
+    entry = _strands.get(number)
+    return entry[0] if entry is not None and entry[1] == os.getpid() else number
+
+
+def thread_of(strand: int) -> int:
+    """Return the id of the thread that is running `strand`, or 0 if the strand is waiting."""
+    if strand > 0:
+        return strand
+    return next((number for number, (running, _) in _strands.copy().items() if running == strand), 0)
+
+
+#: The threads and strands that wait for a task, each with a function that returns whether that task needs the calling
 #: thread, as it needs its event loop, and one that returns the task's coroutine.
 _task_waits: dict[int, tuple[Callable[[], bool], Callable[[], object]]] = {}
 
 
 @contextmanager
 def waiting_for_task(is_needed: Callable[[], bool], find_coroutine: Callable[[], object]) -> Iterator[None]:
-    """Mark the current thread as waiting for an asyncio task.
+    """Mark the current thread or strand as waiting for an asyncio task.
 
     The thread cannot continue while that task's event loop is blocked.
     """
-    number = threading.get_ident()
+    number = strand_id()
     _task_waits[number] = is_needed, find_coroutine
     try:
         yield

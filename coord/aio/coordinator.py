@@ -92,7 +92,8 @@ class Coordinator:
     calls of the same method run at once. Further calls of that method wait without a thread, and their `timeout`, or
     `default_timeout`, includes that wait. For `call`, `update` and other methods that run your function, the limit
     applies to each function separately. The coordinator keeps up to 32 idle threads, each for about five seconds.
-    `lead`, `wait`, `wait_ready`, barriers, parties, election observers and each owned shard get a dedicated thread.
+    `lead`, `run`, `wait`, `wait_ready`, barriers, parties and election observers get a dedicated thread. One thread
+    waits for all `async def` functions of `on_leader` and `on_elected`, and one for all items of a shard set.
     """
 
     def __init__(self, sync: coordinators.Coordinator | Coordinator, *, timeout: float | timedelta = 30.0) -> None:

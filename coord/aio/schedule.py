@@ -18,6 +18,7 @@ from functools import partial
 from traceback import walk_tb
 from typing import TYPE_CHECKING, Any
 
+from coord._concurrency import strands
 from coord._concurrency.task_wakeups import schedule_on_loop
 from coord._extensions.jobs.definition import Schedule
 from coord._extensions.jobs.records import JobRun, check_flag
@@ -30,7 +31,7 @@ from coord._features.usage.callbacks import check_result
 from coord._platform.interrupts import interrupt_in
 from coord.aio.awaited_tasks import tracking
 from coord.aio.bridge import Bridge
-from coord.aio.callbacks import block_on
+from coord.aio.callbacks import awaiting
 from coord.aio.jobs import AsyncJobDecorator, async_methods, execute, reporting_cancellation
 from coord.aio.overruns import overrun_timer
 
@@ -88,19 +89,22 @@ class AsyncSchedule(Schedule):
 
     def call(self, due: float, hold: Hold, run: JobInvocation, work: WorkCall) -> None:
         def wait(awaitable: Awaitable[object]) -> None:
+            left = LeftCalls(state_of(hold))
+            strands.run(left.awaited(perform(awaitable, left)))
+
+        def perform(awaitable: Awaitable[object], left: LeftCalls) -> strands.Procedure[None]:
             exits: list[SystemExit] = []
-            loop, left = self._callbacks.event_loop, LeftCalls(state_of(hold))
+            loop = self._callbacks.event_loop
             run.coroutine = weakref.ref(coroutine := _catch_exit(run, awaitable, exits, left))
-            with left.awaited():
-                try:
-                    with run.holds.cancellable():
-                        block_on(coroutine, loop, "schedule", hold.stopping, overrun_timer(hold), tracking(left))
-                except CancelledError:
-                    hold.check()
-                    raise
-                if exits:
-                    raise exits.pop()
-                left.ask_to_stop()  # a call that runs until `stopping` would otherwise keep the job forever
+            try:
+                with run.holds.cancellable():
+                    yield from awaiting(coroutine, loop, "schedule", hold.stopping, overrun_timer(hold), tracking(left))
+            except CancelledError:
+                hold.check()
+                raise
+            if exits:
+                raise exits.pop()
+            left.ask_to_stop()  # a call that runs until `stopping` would otherwise keep the job forever
 
         work.run(self._bind(due, hold), partial(check_result, what="schedule"), wait, self.function.is_async)
 

@@ -1,7 +1,6 @@
 """Shards for asyncio.
 
-This uses the worker of `coord._extensions.recipes.shards`. Each owned item's thread waits while the event loop runs its
-task.
+This uses the worker of `coord._extensions.recipes.shards`. One thread waits for the tasks of all its items.
 """
 
 from datetime import timedelta

@@ -15,7 +15,6 @@ thread then takes one of three paths:
 """
 
 import math
-import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -25,7 +24,8 @@ from coord._client.lease import JEOPARDY, Lease
 from coord._client.lease import SUSPENDED as LEASE_SUSPENDED
 from coord._client.lock_request import GRANTED, HELD, OVER, WAITING, LockRequest
 from coord._client.loop import Loop
-from coord._concurrency.threads import BRIEF_WAIT_SECONDS, copy_error
+from coord._concurrency.strands import Procedure
+from coord._concurrency.threads import BRIEF_WAIT_SECONDS, copy_error, strand_id
 from coord._consensus.machine.commands import PRIORITY_MAX
 from coord._features.elections.leadership import SUSPENDED, Leadership, calls_of, may_work
 from coord._features.elections.stuck import StuckWork
@@ -47,8 +47,8 @@ _BOOST_SECONDS = 1.0
 #: Stands for the body of `run` or `lead` in `Term.tasks`.
 _BODY = "body"
 
-#: Calls its argument as a task of a term.
-type Task = Callable[[Callable[[], None]], None]
+#: Wraps a procedure, so that it runs as a task of a term.
+type Task = Callable[[Procedure[None]], Procedure[None]]
 
 
 class Wording(NamedTuple):
@@ -237,7 +237,7 @@ class Campaign:
     @contextmanager
     def as_task(self, term: Term, task: object) -> Iterator[None]:
         """Make the block a task of `term`. Never blocks, so the block must check `stopping` before it starts work."""
-        thread = threading.get_ident()
+        thread = strand_id()
         term.tasks.add(task)
         term.threads.append(thread)
         try:
@@ -278,15 +278,15 @@ class Campaign:
             loop.later(BRIEF_WAIT_SECONDS, partial(self.run_locked, act, *arguments, timeout=0))
 
     def new_task(self, term: Term) -> Task:
-        """Add a task that the term waits for. It must be run exactly once, on any thread."""
+        """Add a task that the term waits for. Exactly one of its procedures must be run, on any thread."""
         task = object()
         term.tasks.add(task)
 
-        def run(call: Callable[[], None]) -> None:
+        def wrap(procedure: Procedure[None]) -> Procedure[None]:
             with self.as_task(term, task):
-                call()
+                yield from procedure
 
-        return run
+        return wrap
 
     def reconsider(self, successor: str = "") -> None:
         """Request the lock if it is wanted, or give it up if `Owner.may_campaign` has become false."""

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from enum import Enum, auto
 
 from coord._client.loop import Loop
-from coord._concurrency.threads import needs_caller
+from coord._concurrency.threads import needs_caller, strand_id
 from coord._features.elections.leadership import Leadership
 from coord._platform.scopes import Scope
 
@@ -103,7 +103,7 @@ class Term:
         self.stopping_since = math.inf
         #: The queued and running tasks: calls of hooks or of a shard function, and the body of `run` or `lead`.
         self.tasks: set[object] = set()
-        #: The threads that are running those calls, and the scope of that body.
+        #: The `strand_id` of each running call, and the scope of that body.
         self.threads: list[int] = []
         self.body: Scope | None = None
         #: Whether the work has failed, which delays the next campaign. It can fail in any state.
@@ -140,7 +140,7 @@ class Term:
         body = self.body
         if body is not None and (body.needs_this_thread() or needs_caller(body.thread.ident)):
             return True
-        return any(thread == threading.get_ident() or needs_caller(thread) for thread in self.threads[:])
+        return any(thread == strand_id() or needs_caller(thread) for thread in self.threads[:])
 
     def wait_until(self, is_done: Callable[[], bool], seconds: float) -> bool:
         with self.condition:

@@ -7,15 +7,15 @@ import sys
 from collections.abc import AsyncGenerator, Callable, Generator
 from contextlib import aclosing, asynccontextmanager, closing, contextmanager
 from contextvars import copy_context
-from inspect import isasyncgenfunction, isawaitable
+from inspect import isawaitable
 from typing import Any
 
 from coord._concurrency.callback_scope import call_in_scope, callback_scope
 from coord._features.callables import ignoring_arguments
 from coord._features.elections.leadership import Leadership
 from coord._features.locks.hold_state import state_of
-from coord._features.usage.callbacks import implementation, is_async, name_of
-from coord._features.work import AsyncHook
+from coord._features.usage.callbacks import is_async, name_of
+from coord._features.work import AsyncHook, runs_in_task
 
 #: Receives the rest of a function as a hook, and calls that hook when the term ends.
 type Suspend = Callable[[Callable[[Leadership], None]], None]
@@ -49,8 +49,6 @@ def resumed_at_end(
     """
     function = hook.function if isinstance(hook, AsyncHook) else hook
     name = name_of(hook)
-    # As for a coroutine function, the task must enter the application's wrappers.
-    is_in_task = isasyncgenfunction(implementation(function))
     if may_omit_parameter:
         function = ignoring_arguments(function)
     if is_async(function):
@@ -72,7 +70,7 @@ def resumed_at_end(
     call.__qualname__ = call_in_task.__qualname__ = name
     if not isinstance(hook, AsyncHook):
         return call
-    return AsyncHook(call_in_task if is_in_task else call, hook.wait)
+    return AsyncHook(call_in_task if runs_in_task(hook) else call, hook.wait)
 
 
 def _run(steps: Generator[object], leadership: Leadership, name: str, suspend: Suspend) -> None:

@@ -6,14 +6,16 @@ import asyncio, because synchronous stops use it too.
 """
 
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent import futures
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
 from coord._client.lock_request import HELD
 from coord._client.stop_state import StopPhase
+from coord._concurrency import strands
+from coord._concurrency.strands import Procedure, Wait
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._features.calls.caller import CallerVar
 from coord._features.locks.hold import Hold
@@ -117,31 +119,43 @@ class LeftCalls:
 
     def wait(self) -> None:
         """Block until the calls or the hold have ended."""
-        while self.keeps_hold:
-            futures.wait([call.future for call in self.calls.copy()], CALLS_SECONDS)
+        strands.run(self.waiting())
 
-    def wait_after_loss(self) -> None:
-        """If the hold is lost, block until the calls have ended, but for at most the lock-delay."""
+    def waiting(self) -> Procedure[None]:
+        """Wait until the calls or the hold have ended."""
+        return self._until(lambda: not self.keeps_hold)
+
+    def waiting_after_loss(self) -> Procedure[None]:
+        """If the hold is lost, wait until the calls have ended, but for at most the lock-delay."""
         hold = self.hold
         if not self.calls or hold.phase is not Phase.LOST:
             return
         deadline = hold.loop.clock() + hold.request.delay / NANOSECONDS
-        while self.calls and hold.loop.clock() < deadline:
+
+        def is_over() -> bool:
             if hold.loop.stop_state.phase is not StopPhase.RUNNING and hold.request.state != HELD:
-                break  # the lock is gone and no term follows, so the wait would protect nothing
-            futures.wait([call.future for call in self.calls.copy()], CALLS_SECONDS)
+                return True  # the lock is gone and no term follows, so the wait would protect nothing
+            return not self.calls or hold.loop.clock() >= deadline
+
+        yield from self._until(is_over)
         hold.left_calls = None  # or `HoldState.lapse` would wait for another lock-delay
 
-    @contextmanager
-    def awaited(self) -> Iterator[None]:
-        """Call `wait` after the block. If the block fails, first ask the calls to stop, as its failure would have."""
+    def _until(self, is_over: Callable[[], bool]) -> Procedure[None]:
+        if not is_over():
+            wait = Wait(is_over, CALLS_SECONDS)
+            for call in self.calls.copy():
+                call.future.add_done_callback(wait.notify)
+            yield wait
+
+    def awaited[T](self, work: Procedure[T]) -> Procedure[T]:
+        """Run `work`, and then `waiting`. If the work fails, first ask the calls to stop, as its failure would have."""
         try:
-            yield
+            return (yield from work)
         except BaseException:
             self.ask_to_stop()
             raise
         finally:
-            self.wait()
+            yield from self.waiting()
 
     def then(self, act: Callable[[], object]) -> None:
         """Call `act` once, on any thread, when no call is left. No call may be added afterwards."""

@@ -6,7 +6,6 @@ A `with` block of a lock is not listed, because a generator can move it to anoth
 
 import os
 import sys
-import threading
 from collections.abc import Callable, Generator
 from concurrent.futures import Future
 from contextvars import ContextVar, copy_context
@@ -17,6 +16,7 @@ from typing import Any, Protocol
 from coord._client.lease import Lease
 from coord._client.loop import Loop
 from coord._concurrency.observed_events import Flag
+from coord._concurrency.threads import strand_id
 from coord._features.running.consequences import JOB, LEADER, Kind
 from coord._features.running.seen import HoldLosses, RunLosses
 from coord._platform.statements import contextmanager_with_backstop
@@ -79,7 +79,7 @@ class RunningWork:
     #: The losses of a job's run.
     run: RunLosses | None
     pid: int
-    #: The function's thread, or 0 after its end. A thread that inherits the context may be running its cleanup.
+    #: The function's `strand_id`, or 0 after its end. A thread that inherits the context may be running its cleanup.
     thread: int
     #: The `id` of the exception that was being handled when the function started, or `id(None)`.
     outer_error: int
@@ -94,7 +94,7 @@ class RunningWork:
 
     def own_hold(self) -> WorkHold | None:
         """Return `hold` if the caller is the function itself, and not a thread or a process that it has started."""
-        return self.hold if self.thread == threading.get_ident() and self.pid == os.getpid() else None
+        return self.hold if self.thread == strand_id() and self.pid == os.getpid() else None
 
     def add_call(self, call: Future[Any]) -> None:
         """Keep the hold for an executor call, such as that of `asyncio.to_thread`, if the function is cancelled."""
@@ -143,7 +143,7 @@ def working_under(hold: WorkHold, *, job: JobHolds | None = None, kind: Kind = L
     """Record that the block is the function of `job`, or else the function of the leadership or shard `hold`."""
     kind = kind if job is None else JOB
     run = None if job is None else job.losses
-    work = RunningWork(kind, hold, job, run, os.getpid(), threading.get_ident(), id(sys.exc_info()[1]))
+    work = RunningWork(kind, hold, job, run, os.getpid(), strand_id(), id(sys.exc_info()[1]))
     is_cancelled = False
     try:
         _add(work)

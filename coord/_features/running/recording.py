@@ -7,10 +7,10 @@ for the run that the hold was passed to. coord's own checks read a `HoldState`, 
 from __future__ import annotations
 
 import math
-import threading
 from typing import TYPE_CHECKING
 
 from coord._client.lease import VALID
+from coord._concurrency.threads import strand_id
 from coord._features.running.consequences import JOB, Seen
 from coord._features.running.enclosing import WorkHold, current_run, enclosing_works
 
@@ -81,7 +81,7 @@ def record_invalid(hold: WorkHold) -> None:
 
 def record_stopping_seen(hold: WorkHold) -> None:
     """Record that the caller has found the `stopping` event of `hold` set."""
-    hold.losses.threads.add(threading.get_ident())
+    hold.losses.threads.add(strand_id())
     if hold.stopping.is_set:  # the application may have set the event itself
         hold.losses.seen.add(Seen.STOPPING)
     record_invalid(hold)
@@ -102,6 +102,6 @@ def record_leader_check(caller: object, election: str) -> None:
 
 def _mark_invalid(hold: WorkHold) -> None:
     if hold.was_granted and not hold.is_held():  # includes a lease that has run out but may recover
-        hold.losses.threads.add(threading.get_ident())
+        hold.losses.threads.add(strand_id())
     if hold.has_ended:
         hold.losses.seen.add(Seen.END)

@@ -10,13 +10,15 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
 from coord._client.lock_request import NEW, SUBMITTED, LockRequest
+from coord._concurrency import strands
+from coord._concurrency.strands import Procedure, SharedThread
 from coord._concurrency.threads import THREAD_LIMIT_REMEDY
 from coord._consensus.names import shard_lock
 from coord._features.calls.caller import Caller
 from coord._features.elections import endings
 from coord._features.elections.campaign import Campaign, Owner, Task, Wording
 from coord._features.elections.endings import Verdict
-from coord._features.elections.hooks import Hook, HookCall
+from coord._features.elections.hooks import Hook, HookCall, may_share_thread
 from coord._features.elections.leadership import Leadership, may_work
 from coord._features.elections.stuck import OnStuck, StuckWork
 from coord._features.elections.term import State, Term
@@ -72,6 +74,8 @@ class ItemWorker(Protocol):
     function: Callable[[Shard], object]
     #: Starts the items' threads, because the loop's thread must not wait for hundreds of them.
     starter: Dispatcher
+    #: Waits for the items' tasks, if the function is async.
+    shared_thread: SharedThread
 
     def may_work(self, session: int) -> bool: ...
 
@@ -129,7 +133,7 @@ class ItemCandidate(Owner):
             self.campaign.request_new_term(term, has_failed=True)
 
     def _start_call(self, term: Term, delay: float) -> None:
-        """Call the worker's function on a new thread. The next call follows `delay` seconds after its end."""
+        """Start a call of the worker's function. The next call follows `delay` seconds after its end."""
         if term.state is not State.LEADING:
             return
         if term.leadership.stopping.is_set():
@@ -139,19 +143,22 @@ class ItemCandidate(Owner):
             term.loop.later(_RETRY_SECONDS_MIN, partial(self.campaign.run_locked, self._start_call, term, delay))
             return
         task = self.campaign.new_task(term)
-        if self._worker.starter.start():
-            self._worker.starter.run(partial(self._start_thread, term.loop.executor(self._name), task, term, delay))
+        worker = self._worker
+        if may_share_thread(term, worker.function) and worker.shared_thread.start(task(self._call(term, delay))):
+            return
+        if worker.starter.start():
+            worker.starter.run(partial(self._start_thread, term.loop.executor(self._name), task, term, delay))
         else:
-            task(partial(self._release_unstarted, term.loop))
+            strands.run(task(self._release_unstarted(term.loop)))
 
     def _start_thread(self, thread: Dispatcher, task: Task, term: Term, delay: float) -> None:
         if thread.start():
-            thread.run(partial(task, partial(self._call, thread, term, delay)))
+            thread.run(partial(_run_and_close, thread, task(self._call(term, delay))))
         else:
             thread.close()
-            task(partial(self._release_unstarted, term.loop))
+            strands.run(task(self._release_unstarted(term.loop)))
 
-    def _release_unstarted(self, loop: Loop) -> None:
+    def _release_unstarted(self, loop: Loop) -> Procedure[None]:
         """Release an item that got no thread, so that monitoring reports it as unowned."""
         _log.error(
             "%s: cannot start a thread for an item of shard set %r. The item has no owner, and will be retried in "
@@ -161,10 +168,10 @@ class ItemCandidate(Owner):
             loop.engine.options.session_ttl,
             THREAD_LIMIT_REMEDY,
         )
-        self._release()
+        yield self._release
 
-    def _call(self, thread: Dispatcher, term: Term, delay: float, cleanup: Hook | None = None) -> None:
-        """Call the worker's function once, or its `cleanup`, and schedule the next call. Runs on the item's thread."""
+    def _call(self, term: Term, delay: float, cleanup: Hook | None = None) -> Procedure[None]:
+        """Call the worker's function once, or its `cleanup`, and schedule the next call."""
         loop = term.loop
         shard = term.leadership
 
@@ -177,8 +184,8 @@ class ItemCandidate(Owner):
 
         def suspend(cleanup: Hook) -> None:
             later = loop.executor(self._name)
-            task = partial(self.campaign.new_task(term), partial(self._call, later, term, delay, cleanup))
-            self._resume = partial(later.run, task)
+            task = self.campaign.new_task(term)(self._call(term, delay, cleanup))
+            self._resume = partial(later.run, partial(_run_and_close, later, task))
 
         started = loop.clock()
         function = cleanup or resumed_at_end(self._worker.function, suspend)
@@ -186,17 +193,24 @@ class ItemCandidate(Owner):
         try:
             with suppress(NotStarted):
                 with working_under(state_of(shard)):
-                    error = call.run(function, "on_assigned")
+                    error = yield from call.run(function, "on_assigned")
                 ran = loop.clock() - started
                 delay = _delay_after(ran, delay)
                 if error is not None:
+                    # This is not a step, which would take a thread for each item. Only one failure of a burst blocks.
                     item = str(self._item)
                     record_failure(self._caller, loop, self._work, shard, error, ran=ran, retry=delay, item=item)
         finally:
             if term.state is State.LEADING and self._resume is None:
                 next_delay = min(2 * delay, _RETRY_SECONDS_MAX)
                 loop.later(delay, partial(self.campaign.run_locked, self._start_call, term, next_delay))
-            thread.close()
+
+
+def _run_and_close(thread: Dispatcher, procedure: Procedure[None]) -> None:
+    try:
+        strands.run(procedure)
+    finally:
+        thread.close()
 
 
 def _delay_after(ran: float, delay: float) -> float:

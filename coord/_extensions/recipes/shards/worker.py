@@ -7,6 +7,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
+from coord._concurrency.strands import SharedThread
 from coord._consensus.machine import commands
 from coord._extensions.recipes.reconciler import RELOAD_SECONDS, Command, Reconciler
 from coord._extensions.recipes.shards.ownership import ItemCandidate, Shard, ShardSettings
@@ -46,6 +47,7 @@ class Worker(Reconciler):
         super().__init__(caller, keys.key_prefix(settings.name))
         self.settings, self.function = settings, fn
         self.starter = loop.executor(f"shards {settings.name}")
+        self.shared_thread = SharedThread(f"shards {settings.name}")
         self._loop, self._id = loop, caller.owner
         self._key = keys.worker_prefix(settings.name, settings.layout) + self._id
         self._value = keys.encode_worker(settings.layout)

@@ -10,6 +10,7 @@ import re
 import socket
 import sys
 from collections.abc import Mapping
+from functools import lru_cache
 from typing import Any, NamedTuple
 
 from coord._platform.files import read_bytes
@@ -91,6 +92,7 @@ def parse_peer(text: str, field: str = "peers") -> Address:
     return address
 
 
+@lru_cache(maxsize=64)  # a member checks the address of every peer whenever it collects its health facts
 def is_wildcard(text: str) -> bool:
     """Return whether `text` is a valid address that means every interface."""
     try:

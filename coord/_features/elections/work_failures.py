@@ -7,8 +7,11 @@ That also holds if the work was removed. No retry delay depends on a record.
 import math
 import threading
 from contextlib import suppress
+from functools import partial
 
 from coord._client.loop import Loop
+from coord._concurrency import strands
+from coord._concurrency.strands import Procedure
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.config.config_map import ConfigMap
 from coord._features.elections.leadership import Leadership
@@ -52,15 +55,15 @@ def record_failure(
     ran: float,
     retry: float,
     item: str = "",
-) -> None:
+) -> Procedure[None]:
     """Record that `work` raised `error` after `ran` seconds, and will be retried in `retry` seconds.
 
-    Blocks briefly, but not beyond the lease, when the work would count as stuck. Logs a write that fails.
+    The write blocks briefly, but not beyond the lease, when the work would count as stuck. Logs a write that fails.
     """
     if not leadership.held():
         return  # the loss probably caused the error, and a successor may already be working
     failure = _new_failure(caller, loop, leadership, describe(error), traceback_of(error), item, ran=ran, retry=retry)
-    _store(caller, loop, work, failure, min(_WRITE_SECONDS, leadership.remaining()), is_new=True)
+    yield from _storing(caller, loop, work, failure, min(_WRITE_SECONDS, leadership.remaining()), is_new=True)
 
 
 def record_raised(caller: Caller, loop: Loop, work: Work, leadership: Leadership, error: BaseException) -> None:
@@ -91,7 +94,7 @@ def record_stuck(
 ) -> None:
     """Record that `work` has not stopped in time, even if it has lost its lock. Logs a write that fails."""
     failure = _new_failure(caller, loop, leadership, text, without_passwords(stack), item, ran=0.0, retry=0.0)
-    _store(caller, loop, work, failure, min(_WRITE_SECONDS, timeout), is_new=is_new)
+    strands.run(_storing(caller, loop, work, failure, min(_WRITE_SECONDS, timeout), is_new=is_new))
 
 
 def record_blocked(
@@ -100,7 +103,7 @@ def record_blocked(
     """Record that the event loop of `work` does not run. Blocks briefly, and logs a write that fails."""
     failure = _new_failure(caller, loop, leadership, text, stack, "", ran=0.0, retry=0.0)
     # The work can recover within its term, so the record must not name that term.
-    _store(caller, loop, work, failure._replace(token=""), _WRITE_SECONDS, is_new=is_new)
+    strands.run(_storing(caller, loop, work, failure._replace(token=""), _WRITE_SECONDS, is_new=is_new))
 
 
 def _new_failure(
@@ -120,12 +123,14 @@ def _new_failure(
     )
 
 
-def _store(caller: Caller, loop: Loop, work: Work, failure: WorkFailure, timeout: float, *, is_new: bool) -> None:
+def _storing(
+    caller: Caller, loop: Loop, work: Work, failure: WorkFailure, timeout: float, *, is_new: bool
+) -> Procedure[None]:
     writer = _WRITER.get(caller)
     if work.kind == "shard" and not writer.starts_burst(work, failure):
         return
     try:
-        _write(caller, loop, work, failure, loop.clock() + timeout, is_new=is_new)
+        yield partial(_write, caller, loop, work, failure, loop.clock() + timeout, is_new=is_new)
     except CoordError as refusal:
         if writer.logged is not type(refusal):
             writer.logged = type(refusal)

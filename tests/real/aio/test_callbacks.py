@@ -321,6 +321,29 @@ def test_each_call_has_its_own_task_and_context(has_factory):
     assert not has_factory or set(tasks) <= set(made)
 
 
+@pytest.mark.parametrize("interrupt", [KeyboardInterrupt, SystemExit])
+def test_later_calls_follow_an_interrupted_call_when_the_event_loop_runs_again(interrupt):
+    seen, ended = [], asyncio.Event()
+
+    async def call(number):
+        seen.append(number)
+        if not number:
+            raise interrupt
+        ended.set()
+
+    async def main():
+        queued = Callbacks(set()).queued(call, "watch")
+        queued(0)
+        queued(1)
+        await asyncio.Future()
+
+    with asyncio.Runner() as runner:
+        with pytest.raises(interrupt):
+            runner.run(main())
+        assert seen == [0]
+        runner.run(asyncio.wait_for(ended.wait(), MAX_WAIT))
+
+
 def test_events_wait_for_the_next_event_loop():
     seen = []
 

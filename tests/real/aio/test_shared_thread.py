@@ -1,14 +1,21 @@
 """Async leader and shard functions share the thread that waits for them, and do not delay each other."""
 
 import asyncio
+import math
 import threading
+from collections import Counter
+from unittest.mock import Mock
 
 import pytest
 
+from coord._concurrency.strands import SharedThread, Wait
+from coord._features.elections import work_failures
+from coord._features.locks.hold_state import state_of
+from coord._features.running.enclosing import enclosing_works
 from coord._records.work_failure import FAILURES
 from real.aio.support import one, run, soon
 from support.shard_workers import short_delays  # noqa: F401
-from support.waiting import MAX_WAIT
+from support.waiting import MAX_WAIT, until
 
 COUNT = 60
 
@@ -134,6 +141,96 @@ def test_an_item_that_closes_another_shard_set_waits_for_it_and_delays_no_other_
             assert await soon(lambda: closed) == [True]
 
     run(main())
+
+
+def test_regular_on_revoked_hooks_of_an_async_function_run_on_one_thread():
+    threads = []
+
+    async def main():
+        async with one() as here:
+            election, started = here.election("e", stop_timeout=MAX_WAIT), asyncio.Event()
+            for _ in range(2):
+                election.on_revoked(lambda: threads.append(threading.current_thread()))
+
+            @election.on_elected
+            async def work(leadership):
+                started.set()
+                await asyncio.Future()
+
+            election.volunteer()
+            await started.wait()
+            assert await election.resign()
+
+    run(main())
+    assert threads == [threads[0]] * 2
+
+
+def test_the_record_of_a_failure_delays_no_other_item(monkeypatch, started):
+    calls, writing, may_end = Counter(), threading.Event(), threading.Event()
+    monkeypatch.setattr(work_failures, "_BURST_SECONDS", math.inf)
+    monkeypatch.setattr(work_failures, "_write", lambda *args, **kwargs: writing.set() or may_end.wait(2 * MAX_WAIT))
+
+    async def main():
+        async with one() as here:
+
+            @here.shards("mail", count=5).on_assigned
+            async def work(shard):
+                calls[shard.item] += 1
+                if calls[shard.item] == 1:
+                    raise ValueError
+                await asyncio.Future()
+
+            try:
+                await soon(lambda: writing.is_set() and sorted(calls.values()) == [1, 2, 2, 2, 2])
+            finally:
+                may_end.set()
+
+    run(main())
+    assert len(started) == 2  # the other failures of the burst need no write, and therefore no thread
+
+
+def test_each_item_runs_only_under_its_own_ownership():
+    """Otherwise, the loss of one item would cut the calls of the others short."""
+    is_own = []
+
+    async def main():
+        async with one() as here:
+
+            @here.shards("mail", count=3).on_assigned
+            async def work(shard):
+                is_own.append([each.hold for each in enclosing_works()] == [state_of(shard)])
+                await asyncio.Future()
+
+            await soon(lambda: len(is_own) == 3)
+
+    run(main())
+    assert is_own == [True] * 3
+
+
+def test_at_the_thread_limit_a_blocking_step_runs_on_the_shared_thread(monkeypatch):
+    threads = []
+
+    def procedure():
+        threads.append(threading.current_thread())
+        monkeypatch.setattr(threading.Thread, "start", Mock(side_effect=RuntimeError("can't start new thread")))
+        yield lambda: threads.append(threading.current_thread())
+
+    assert SharedThread("limited").start(procedure())
+    until(lambda: threads and not threads[0].is_alive())
+    assert threads == [threads[0]] * 2
+    assert not SharedThread("limited").start(procedure())
+
+
+def test_a_wait_is_checked_without_a_notification():
+    """An event loop that closes gives none."""
+    answers, ended = iter([False, False, True]), threading.Event()
+
+    def procedure():
+        yield Wait(lambda: next(answers), 0.001)
+        ended.set()
+
+    assert SharedThread("polling").start(procedure())
+    assert ended.wait(MAX_WAIT)
 
 
 def test_stop_iteration_from_a_regular_function_is_recorded_as_it_is():

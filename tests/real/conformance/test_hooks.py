@@ -276,7 +276,7 @@ def test_hooks_have_a_thread_only_while_they_need_one(here, other, name):
     until(lambda: terms.calls, "the first term")
     successor.volunteer()
     until(lambda: election_lock(here, name).queue, "the successor to be queued")
-    assert len(threads()) == 1, threads()
+    assert len(threads()) == (1 if here is sync(here) else 0), threads()  # async functions share one thread
     election.close()
     until(lambda: successor.is_leader, "the successor")
     successor.close()

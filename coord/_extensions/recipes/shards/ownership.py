@@ -197,9 +197,9 @@ class ItemCandidate(Owner):
                 ran = loop.clock() - started
                 delay = _delay_after(ran, delay)
                 if error is not None:
-                    # This is not a step, which would take a thread for each item. Only one failure of a burst blocks.
-                    item = str(self._item)
-                    record_failure(self._caller, loop, self._work, shard, error, ran=ran, retry=delay, item=item)
+                    yield from record_failure(
+                        self._caller, loop, self._work, shard, error, ran=ran, retry=delay, item=str(self._item)
+                    )
         finally:
             if term.state is State.LEADING and self._resume is None:
                 next_delay = min(2 * delay, _RETRY_SECONDS_MAX)

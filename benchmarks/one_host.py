@@ -1,6 +1,7 @@
-"""Compare the locks of four `coord.open` workers on one host with redis-py's lock and PostgreSQL's advisory lock."""
+"""Compare the locks of four `coord.open` workers on one host with those of redis-py, filelock and PostgreSQL."""
 
 import argparse
+import importlib.util
 import itertools
 import os
 import shutil
@@ -99,6 +100,10 @@ def _start(stack: ExitStack, directory: Path, dsn: str | None) -> dict[str, list
             server.start()
             server.leader()
             add(name, server.module, {"addresses": server.addresses, "patience": server.terms.patience})
+    if importlib.util.find_spec("filelock"):
+        add("filelock", "filelock", {"directory": str(directory)})
+    else:
+        print("Skipping filelock because it is not installed. Run: pip install filelock", file=sys.stderr)
     if dsn is not None:
         add(_POSTGRESQL, "postgresql", {"dsn": dsn})
     return systems
@@ -134,7 +139,7 @@ def _print_table(medians: dict[Workload, dict[str, float]]) -> None:
     names = list(medians[_PAIRS])
     print(f"| | {' | '.join(names)} | ratio to Redis |\n|---|{'---:|' * (len(names) + 1)}")
     for workload, row in medians.items():
-        cells = {name: f"{row[name]:,.0f}/s" if workload.is_rate else f"{1000 * row[name]:.2f} ms" for name in row}
+        cells = {name: f"{row[name]:,.0f}/s" if workload.is_rate else f"{1000 * row[name]:.3f} ms" for name in row}
         ratio = ""
         if theirs := row.get(_SYNCING_REDIS):
             ratio = f"{row['coord'] / theirs if workload.is_rate else theirs / row['coord']:.2f}x"

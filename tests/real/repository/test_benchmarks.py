@@ -166,7 +166,8 @@ def test_every_write_is_on_the_disks_of_a_majority_before_it_is_answered() -> No
 
 @pytest.mark.skipif(shutil.which("redis-server") is None, reason="redis-server is not installed")
 @pytest.mark.slow
-def test_one_host_is_compared_with_redis_and_postgresql(tmp_path: Path) -> None:
+def test_one_host_is_compared_with_its_peers(tmp_path: Path) -> None:
+    pytest.importorskip("filelock")
     databases = pytest.importorskip("support.databases")
     if databases.INITDB is None:
         pytest.skip(databases.MISSING)
@@ -183,9 +184,9 @@ def test_one_host_is_compared_with_redis_and_postgresql(tmp_path: Path) -> None:
         )
     assert run.returncode == 0, run.stderr
     header, _, *rows = run.stdout.splitlines()
-    assert header == "| | coord | Redis | Redis without a log | PostgreSQL advisory lock | ratio to Redis |"
+    assert header == "| | coord | Redis | Redis without a log | filelock | PostgreSQL advisory lock | ratio to Redis |"
     # PostgreSQL has no rows for asyncio or the slow disk.
-    assert [len(re.findall(r"[\d,.]+(?: ms|/s) \|", row)) for row in rows] == [4, 4, 4, 3, 3, 3, 3, 3]
+    assert [len(re.findall(r"[\d,.]+(?: ms|/s) \|", row)) for row in rows] == [5, 5, 5, 4, 4, 4, 4, 4]
     assert all(re.search(r"[\d.]+x \|$", row) for row in rows)
     assert left_behind(tmp_path) == []
 

@@ -16,6 +16,7 @@ CONFIGURATION = [
     "docs/internals/test-suite.md",
     "setup.cfg",
     "tests/support/full_suite.py",
+    "tests/support/newer_servers.py",
     "tests/support/other_systems/macos.py",
     "tests/support/other_systems/wine.py",
     "tox.ini",

@@ -14,6 +14,12 @@ PREVIOUS = RELEASE_0_12
 RELEASES = {RELEASE_0_12: 6}
 
 
+def files_of(commit: str, directory: str) -> set[str]:
+    """Return the names of the files in a directory of an earlier release, or none if the checkout lacks the commit."""
+    command = ["git", "ls-tree", "--name-only", f"{commit}:{directory}"]
+    return set(subprocess.run(command, cwd=ROOT, capture_output=True, text=True).stdout.splitlines())
+
+
 def unpack(commit: str, parent: Path) -> Path:
     """Return a directory in `parent`, named after the commit, that contains the package of an earlier release.
 

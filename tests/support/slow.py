@@ -1,6 +1,6 @@
 """Parameters for the variants of a test that only the full suite runs."""
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Any
 
 import pytest
@@ -16,6 +16,12 @@ def slow(*values: Any) -> list[Any]:
 def slow_after(count: int, values: Sequence[Any]) -> list[Any]:
     """Return `values` as parameters, of which only the first `count` run by default."""
     return [*values[:count], *slow(*values[count:])]
+
+
+def slow_except(default: Collection[Any], values: Collection[Any]) -> list[Any]:
+    """Return `values` as parameters, in their order. Only those in `default` run by default."""
+    assert all(value in values for value in default), f"{default} is not a subset of {list(values)}"
+    return [value if value in default else slow(value)[0] for value in values]
 
 
 def seed_parameters(default: int, full: int) -> list[Any]:

@@ -47,6 +47,7 @@ def test_missed_thresholds_fail(member: str) -> None:
     assert done.stderr == ""
 
 
+@pytest.mark.slow
 def test_progress_bar_and_cleanup_after_ctrl_c(member: str, terminal: StartTerminal) -> None:
     done = terminal("bench", "--seconds", "0.5", "-d", member, *ANYTHING)
     # The bar may be erased before the test reads the screen, so check the raw output.

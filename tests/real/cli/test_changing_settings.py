@@ -12,6 +12,7 @@ from coord._client import watches
 from real.cli.deployments import DEPLOYMENTS, Group, Servers
 from support.command_line import error_line, output, parsed, run
 from support.node_group import STEADY
+from support.slow import slow_except
 
 VALUES = [None, True, 1, 1.0, -0.0, 2**64 - 1, "ü\r\n", b"\0\xff", {"$bytes": "AA=="}, {"z": [b""], "a": {}}]
 
@@ -52,6 +53,7 @@ def stored(group, prefix="s/"):
     return dict(group.here.config.items(prefix, linearizable=True))
 
 
+@pytest.mark.parametrize("group", slow_except(["embedded", "etcd"], DEPLOYMENTS), indirect=True)
 def test_an_export_restores_every_type_and_only_settings(group):
     config = group.here.config
     values = {f"s/{number}": value for number, value in enumerate(VALUES)}
@@ -178,6 +180,7 @@ def test_stdin_over_bytes_stays_bytes(group):
     assert group.here.register("k").get() == b"5"
 
 
+@pytest.mark.parametrize("group", slow_except(["client", "postgresql"], DEPLOYMENTS), indirect=True)
 def test_coords_own_keys_are_listed_only_under_their_prefix(group):
     group.here.config.put("coord/counter/a", 1)
     group.here.config.put("coordinates", 2)

@@ -118,6 +118,7 @@ def test_workers_import_nothing_from_the_current_directory(
         workers.end()
 
 
+@pytest.mark.slow
 def test_a_planted_fault_gives_a_nonzero_exit_code(workdir: Path, tmp_path: Path, terminal: StartTerminal) -> None:
     (tmp_path / "sitecustomize.py").write_text(STALE_READS)
     path = os.pathsep.join([str(tmp_path), environment()["PYTHONPATH"]])
@@ -167,6 +168,7 @@ def wait_until_gone(workdir: Path) -> None:
     )
 
 
+@pytest.mark.slow
 def test_sigterm_leaves_nothing_behind(workdir: Path) -> None:
     demo = Process("demo", TMPDIR=str(workdir))
     demo.wait_for("is elected leader")

@@ -12,6 +12,7 @@ from coord.errors import ErrorKind
 from support.checkout import ROOT
 from support.command_line import environment, run_process
 from support.releases import PREVIOUS, unpack
+from support.slow import slow_except
 from support.waiting import MAX_WAIT
 
 #: A member without history. Its control socket stays open even if the member is stopped.
@@ -58,7 +59,7 @@ def member(release, workdir, *, is_stopped=False):
         yield address
 
 
-@pytest.mark.parametrize("kind", FAILURES)
+@pytest.mark.parametrize("kind", slow_except([ErrorKind.CLOSED], FAILURES))
 @pytest.mark.parametrize("is_old", [True, False])
 def test_a_command_gets_the_kind_from_either_release(workdir, old_release, is_old, kind):
     _, operation, arguments = FAILURES[kind]
@@ -71,7 +72,7 @@ def test_a_command_gets_the_kind_from_either_release(workdir, old_release, is_ol
     assert (caught.value.code, caught.value.kind) == (FAILED, kind)
 
 
-@pytest.mark.parametrize("kind", FAILURES)
+@pytest.mark.parametrize("kind", slow_except([ErrorKind.COMPACTED], FAILURES))
 def test_a_command_of_the_previous_release_reports_the_error(workdir, old_release, kind):
     with member(ROOT, workdir, is_stopped=kind == ErrorKind.CLOSED) as address:
         done = run_process(*FAILURES[kind][0].split(), "--control", address, PYTHONPATH=str(old_release))

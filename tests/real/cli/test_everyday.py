@@ -380,7 +380,7 @@ def takeovers(servers):
         yield start
 
 
-@pytest.mark.parametrize("ending", ["killed", "session-ended"])
+@pytest.mark.parametrize("ending", [*slow("killed"), "session-ended"])
 def test_holders_can_be_ended(takeovers, deployment, ending):
     takeovers(deployment, ending)
 

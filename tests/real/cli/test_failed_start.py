@@ -299,7 +299,8 @@ def test_a_malformed_record_is_ignored(path):
         assert "failed to start" not in error_line(1, "status", "-d", str(path))
 
 
-@pytest.mark.parametrize("release", [None, pytest.param(PREVIOUS, marks=pytest.mark.slow)])
+@pytest.mark.slow
+@pytest.mark.parametrize("release", [None, PREVIOUS])
 def test_the_record_does_not_disturb_a_start_a_backup_or_a_restore(path, workdir, release):
     source = Path(coord.__file__).parent.parent if release is None else unpack(release, workdir)
 

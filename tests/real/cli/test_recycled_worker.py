@@ -85,6 +85,7 @@ def test_the_listings_identify_each_command(workdir, monkeypatch, has_own_sessio
         assert [command.wait() for command in (*commands, waiter)] == [0] * 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_key", [True, False])
 def test_on_three_machines(workdir, has_key):
     """Without the key, the command cannot reach the other members, so it needs the next worker."""

@@ -11,6 +11,7 @@ import pytest
 import coord.cli
 from coord.cli.commands import build_parser
 from support.command_line import environment
+from support.slow import slow
 from support.waiting import MAX_WAIT
 
 #: Runs the command, and then prints the loaded modules, and the lazy imports that are pending in coord's modules.
@@ -102,7 +103,7 @@ def imported_in_functions(module):
     return {node.module for function in functions for node in ast.walk(function) if isinstance(node, ast.ImportFrom)}
 
 
-@pytest.mark.parametrize(("line", "mode"), [("watch k", "normal"), ("status -w", "normal"), ("watch k", "all")])
+@pytest.mark.parametrize(("line", "mode"), [("watch k", "normal"), *slow(("status -w", "normal")), ("watch k", "all")])
 def test_a_long_command_loads_everything_first(run, line, mode):
     loaded, pending = run(line, 2, PYTHON_LAZY_IMPORTS=mode)
     assert "coord._public" in loaded and not pending

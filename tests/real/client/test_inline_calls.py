@@ -23,6 +23,7 @@ from coord._platform import gil
 from coord.transports import inline_connection
 from real.client.inline import assert_nothing_is_left, blocked_loop, engine, inline_client
 from support import interruptions
+from support.slow import slow
 from support.waiting import MAX_WAIT, until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="direct connections are made only there")
@@ -288,7 +289,7 @@ def test_an_inline_acquire_does_not_overtake_a_background_release(locker):
     ("inside", "cached"),
     [
         (inline_caller.send_acquire, False),
-        (inline_caller.send_release, False),
+        *slow((inline_caller.send_release, False)),
         (LockRequests.acquire_locally, True),
         (LockRequests.release_locally, True),
     ],
@@ -315,7 +316,7 @@ def test_ctrl_c_at_any_line_leaks_no_lock(locker, inside, cached, monkeypatch):
     for_each_line(reaches, 10 if cached else 100)
 
 
-@pytest.mark.parametrize("inside", [LockRequests.acquire_locally, LockRequests.release_locally])
+@pytest.mark.parametrize("inside", [LockRequests.acquire_locally, *slow(LockRequests.release_locally)])
 def test_a_recall_at_any_line_leaves_one_holder(three, locker, inside, monkeypatch):
     def use():
         if hold := locker.lock(name, cached=True).acquire(blocking=False):

@@ -25,7 +25,7 @@ NODE_PROGRAM = Path(__file__).with_name("node_reads_program.py")
 PATIENT = f"session_ttl=120,default_timeout={2 * LONG_WAIT}"
 
 
-@pytest.mark.parametrize("kind", ["three_hosts", "postgresql", *slow("etcd")])
+@pytest.mark.parametrize("kind", [*slow("three_hosts"), "postgresql", *slow("etcd")])
 def test_requests_fail_in_a_known_outage_while_background_work_waits(harness, kind):
     host, *others = harness.deploy(kind, COORD_OPTIONS=PATIENT)
     members = [other.start(PROGRAM) for other in others]
@@ -86,7 +86,7 @@ def test_reads_stop_waiting_while_the_member_is_paused(harness):
     until(lambda: worker.ask("here.config.get('other')") == "None")
 
 
-@pytest.mark.parametrize("scheme", ["tcp", "etcd"])
+@pytest.mark.parametrize("scheme", ["tcp", *slow("etcd")])
 def test_reads_stop_waiting_for_a_start_in_an_outage(harness, scheme):
     host = harness.host("a", COORD_ENDPOINTS=f"{scheme}://127.0.0.1:{free_port()}", COORD_OPTIONS="default_timeout=1")
     worker = host.start("-c", READER)

@@ -9,6 +9,7 @@ import pytest
 
 import coord
 from support.server import Server
+from support.slow import slow
 from support.waiting import until
 
 
@@ -22,7 +23,7 @@ def set_flag_once_joined(server: Server) -> list[str]:
 
 @pytest.mark.parametrize(
     ("module", "kind"),
-    [("flags", "sync"), pytest.param("flags", "gevent", marks=pytest.mark.slow), ("flags_patched", "gevent")],
+    [*slow(("flags", "sync"), ("flags", "gevent")), ("flags_patched", "gevent")],
 )
 def test_gunicorn(directory: Path, module: str, kind: str) -> None:
     if not all(map(find_spec, ("gunicorn", "gevent"))):
@@ -38,6 +39,7 @@ def test_gunicorn(directory: Path, module: str, kind: str) -> None:
         assert not re.search(r'File ".*/coord/\w+/\w+\.py"|tries again|Retrying in', server.log()), server.log()
 
 
+@pytest.mark.slow
 def test_celery(directory: Path) -> None:
     pytest.importorskip("celery")
     from real.contrib.broker import app_at

@@ -24,6 +24,7 @@ from support.checkout import ROOT
 from support.pages import blocks, read, shell_variables
 from support.postgres_fixtures import postgres, postgres_template, url  # noqa: F401
 from support.server import Server
+from support.slow import slow
 from support.waiting import LONG_WAIT, until
 
 pytest.importorskip("flask")
@@ -202,7 +203,7 @@ def back_up_and_continue(site: Site) -> int:
     return site.token(1)
 
 
-@pytest.mark.parametrize("address", [3, 9], ids=["same address", "new address"])
+@pytest.mark.parametrize("address", [*slow(3), 9], ids=["same address", "new address"])
 def test_a_lost_machine(site: Site, address: int) -> None:
     start_with_data(site, *ALL)
     site.lose(3)
@@ -235,6 +236,7 @@ def test_a_lost_majority(site: Site) -> None:
     site.check_failover()
 
 
+@pytest.mark.slow
 def test_two_groups(site: Site) -> None:
     for number in ALL:
         (site.place(number) / "orders.env").write_text("COORD_EXPECT=2\n")
@@ -267,7 +269,7 @@ def test_a_restore_on_one_machine(site: Site) -> None:
     site.check((1,), KEPT, token)
 
 
-@pytest.mark.parametrize("dropped", ["", "TABLE coord.log, coord.snapshot", "SCHEMA coord"])
+@pytest.mark.parametrize("dropped", [*slow(""), "TABLE coord.log, coord.snapshot", *slow("SCHEMA coord")])
 def test_a_restore_on_postgresql(site: Site, postgres: databases.Postgres, url: str, dropped: str) -> None:  # noqa: F811
     postgres.ask("DROP SCHEMA IF EXISTS coord CASCADE", "one")
     site.use_postgresql(url)
@@ -283,6 +285,7 @@ def test_a_restore_on_postgresql(site: Site, postgres: databases.Postgres, url: 
         assert site.run(1, "coord get neighbour --group other") == "intact\n"
 
 
+@pytest.mark.slow
 def test_a_restore_on_several_machines(site: Site) -> None:
     start_with_data(site, *ALL)
     token = back_up_and_continue(site)

@@ -11,6 +11,7 @@ from support.server_options import UVICORN
 pytest.importorskip("uvicorn")
 
 
+@pytest.mark.slow
 def test_workers_share_one_member(directory: Path) -> None:
     with Server(directory, *UVICORN.split(), "real.contrib.asgi:application", "--workers", "3") as server:
         _, requests = server.ask_all(3)

@@ -42,7 +42,7 @@ def start(directory: Path, rule: str, *options: str, **variables: str) -> Server
     return Server(directory, *command, "--master", "--processes", "2", *options, variables={"RULE": rule, **variables})
 
 
-@pytest.mark.parametrize("rule", ["open", "from_env"])
+@pytest.mark.parametrize("rule", [*slow("open"), "from_env"])
 def test_a_master_without_fork_hooks_leaves_the_start_to_its_workers_and_rejects_calls(
     directory: Path, rule: str
 ) -> None:
@@ -54,7 +54,7 @@ def test_a_master_without_fork_hooks_leaves_the_start_to_its_workers_and_rejects
         assert until(lambda: server.get()["leader"], "a worker leads", interval=0.1) != server.process.pid
 
 
-@pytest.mark.parametrize("option", ["--py-call-uwsgi-fork-hooks", "--lazy-apps"])
+@pytest.mark.parametrize("option", [*slow("--py-call-uwsgi-fork-hooks"), "--lazy-apps"])
 def test_each_option_that_the_error_names_allows_calls_while_loading(directory: Path, option: str) -> None:
     with start(directory, "from_env", "--enable-threads", option) as server:
         assert server.get()["error"] == ""
@@ -115,6 +115,7 @@ def test_a_busy_worker_finishes_its_request_and_its_job_if_all_processes_are_sig
         assert WARNING not in server.log()
 
 
+@pytest.mark.slow
 def test_an_idle_worker_finishes_its_job_if_all_processes_are_signalled(directory: Path) -> None:
     def terminate(worker: int) -> None:
         until(lambda: threads_that_take_sighup(worker) == {worker}, "only the main thread can receive SIGHUP")
@@ -156,7 +157,7 @@ GEVENT = "--gevent 20 --gevent-early-monkey-patch"
 
 
 @pytest.mark.parametrize(
-    ("options", "is_busy"), [("--skip-atexit-teardown", False), (GEVENT, True), *slow((GEVENT, False), ("", False))]
+    ("options", "is_busy"), [("--skip-atexit-teardown", False), *slow((GEVENT, True), (GEVENT, False), ("", False))]
 )
 def test_work_finishes_if_uwsgi_skips_the_exit_of_python(directory: Path, options: str, is_busy: bool) -> None:
     def terminate(worker: int) -> None:

@@ -138,6 +138,7 @@ def test_a_node_takes_its_generated_name(hosts: Hosts, monkeypatch: pytest.Monke
     assert node.name == read_identity(OsFiles(), str(hosts.directory / "n")).name != "node"
 
 
+@pytest.mark.slow
 def test_a_spare_routes_to_its_leading_worker_and_reports_an_outage(hosts: Hosts) -> None:
     voters_and_learners = [hosts.with_locks(), *hosts.ready(*"bcdefg")]
     port = free_port()

@@ -24,6 +24,7 @@ from coord.testing.linearizability import check_config
 from support.etcd_servers import Etcd, Server, program, soon
 from support.holds import take
 from support.node_group import QUICK, STEADY
+from support.slow import slow
 from support.waiting import MAX_WAIT, until
 
 LAYOUT = Layout("coord")
@@ -414,7 +415,7 @@ def test_a_lock_survives_a_restart_of_etcd(etcd):
     until(hold.held)
 
 
-@pytest.mark.parametrize("cluster", ["another", "etcd-cluster"], ids=["another id", "the same id"])
+@pytest.mark.parametrize("cluster", [*slow("another"), "etcd-cluster"], ids=["another id", "the same id"])
 def test_tokens_rise_across_a_restored_backup(etcd, cluster):
     def snapshot(*arguments):
         command = program("etcdctl", "etcd-client"), f"--endpoints=127.0.0.1:{server.port}"

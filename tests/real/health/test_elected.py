@@ -11,6 +11,7 @@ import coord
 from coord.metrics import http
 from real.health.hosts import get
 from support.ports import free_port
+from support.slow import slow
 from support.tcp_proxy import TcpProxy
 from support.waiting import MAX_WAIT, until
 
@@ -55,7 +56,7 @@ def deploy(harness, backend):
     return hosts, proxies
 
 
-@pytest.mark.parametrize("backend", ["members", "postgresql", "etcd"])
+@pytest.mark.parametrize("backend", ["members", "postgresql", *slow("etcd")])
 def test_only_the_host_of_a_confirmed_leader_passes(harness, backend):
     (first, second), proxies = deploy(harness, backend)
     # These processes take the ports, so the leaders are always other processes.

@@ -12,6 +12,7 @@ import coord
 import coord.aio
 from support.node_group import STEADY
 from support.server import environment, run
+from support.slow import slow
 from support.waiting import MAX_WAIT
 
 pytestmark = pytest.mark.posix
@@ -115,7 +116,7 @@ app.config_from_object({"timezone": "Asia/Tokyo"})
 """
 
 
-@pytest.mark.parametrize("plugin", ["from jobs import here; serve(app, here)", "serve(app, 'jobs:here')"])
+@pytest.mark.parametrize("plugin", [*slow("from jobs import here; serve(app, here)"), "serve(app, 'jobs:here')"])
 def test_a_worker_exits_if_its_zone_was_unknown_at_the_declaration(directory, plugin):
     pytest.importorskip("celery")
     Path(directory, "jobs.py").write_text(JOBS)

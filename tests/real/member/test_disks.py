@@ -16,6 +16,7 @@ from support.member_processes import Group, MemberProcess
 from support.node_fixtures import Nodes
 from support.ports import free_addresses
 from support.safety import check_states
+from support.slow import slow
 from support.waiting import MAX_WAIT, until
 
 #: Mounts a tmpfs on the first argument, and runs the other arguments as a command. %s is for the mount options.
@@ -59,7 +60,7 @@ def test_a_directory_without_permission(tmp_path: Path) -> None:
         coord.Node("a", data_dir=tmp_path / "a", registry=None).start()
 
 
-@pytest.mark.parametrize("which", ["leader", "follower"])
+@pytest.mark.parametrize("which", ["leader", *slow("follower")])
 def test_a_disk_that_fills_up(tmp_path: Path, which: str) -> None:
     """The member stops with an error, and its process and the group continue. After a restart, it catches up."""
     with Group(tmp_path, forked=True, wal_segment_bytes=1 << 20) as group:

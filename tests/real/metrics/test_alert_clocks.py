@@ -7,6 +7,7 @@ import pytest
 from coord.metrics import dashboard
 from coord.metrics.alerts import ALERTS, render
 from real.metrics.series import needs_promtool, of, promtool, returns, rising, step
+from support.slow import slow
 
 pytestmark = needs_promtool
 
@@ -31,7 +32,7 @@ def test_no_query_reads_the_clock_of_prometheus():
     assert not re.search(r"\b(time|timestamp)\(", render() + dashboard.render())
 
 
-@pytest.mark.parametrize("evaluation", ["5s", "1m"])
+@pytest.mark.parametrize("evaluation", [*slow("5s"), "1m"])
 def test_only_a_stalled_loop_fires_at_any_clock_and_scrape_offset(tmp_path, evaluation):
     # Each behaviour gives the time of the last loop iteration at a time of scraping, or None if there is no scrape.
     behaviours = {

@@ -5,10 +5,11 @@ import pytest
 import coord
 from coord.metrics.shared import member_has_port
 from support.ports import free_port
+from support.slow import slow
 from support.waiting import until
 
 
-@pytest.mark.parametrize("mode", ["thread", "process"])
+@pytest.mark.parametrize("mode", ["thread", *slow("process")])
 def test_a_worker_warns_while_a_script_without_the_port_runs_the_member(tmp_path, caplog, mode):
     port = free_port()
     with (

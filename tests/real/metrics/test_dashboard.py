@@ -55,6 +55,7 @@ def test_the_command_prints_the_dashboard(capsys: pytest.CaptureFixture[str]) ->
     assert json.loads(capsys.readouterr().out) == DASHBOARD
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(PROGRAM is None, reason="needs Debian's package prometheus")
 def test_panels_by_node_have_data_in_a_real_group(tmp_path: Path) -> None:
     group = ScrapedGroup(tmp_path, free_addresses())

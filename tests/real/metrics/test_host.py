@@ -62,6 +62,7 @@ def test_every_uvicorn_worker_serves_the_metrics_of_all_workers():
         assert "Traceback" not in server.log()
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(find_spec("celery") is None, reason="celery is not installed")
 def test_celery_workers_that_exit_after_each_task_lose_no_counts():
     command = ("celery", "-A", "real.metrics.celery_app", "worker", "--concurrency=2", "--max-tasks-per-child=1")

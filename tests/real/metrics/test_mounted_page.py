@@ -33,6 +33,7 @@ from support.etcd_servers import Etcd
 from support.node_group import STEADY
 from support.pages import blocks, read
 from support.postgres_fixtures import postgres, postgres_template  # noqa: F401
+from support.slow import slow
 from support.waiting import MAX_WAIT, until
 
 PREFIX = "/admin/coord"
@@ -157,7 +158,7 @@ def test_all_actions(app, here):
     assert page.text(".result.bad > span") == f"{HOSTILE}."
 
 
-@pytest.mark.parametrize("framework", ["Flask", "FastAPI"])
+@pytest.mark.parametrize("framework", ["Flask", *slow("FastAPI")])
 def test_a_mount_in_a_framework(framework, browser, here):
     if framework == "Flask":
         app, serve = Flask("shop"), serving
@@ -450,6 +451,7 @@ def test_the_page_shows_why_its_data_is_stale(browser, here):
     page.until(lambda: page.text("#connection").startswith("The server is unreachable."))
 
 
+@pytest.mark.slow
 def test_only_a_visible_tab_polls(app, here, browser):
     page = app.page
     # A hidden page without a pending timer or request cannot poll.
@@ -475,6 +477,7 @@ def test_only_a_visible_tab_polls(app, here, browser):
     until(lambda: len(page.rows("keys")) == 2, "the page polls again")
 
 
+@pytest.mark.slow
 def test_a_thousand_jobs(app, here):
     page = app.page
     for number in range(1000):
@@ -499,7 +502,7 @@ def test_a_thousand_jobs(app, here):
     until(lambda: page.focused().text == "tenants/900/sync", "the link opens the job")
 
 
-@pytest.mark.parametrize("backend", ["etcd", "PostgreSQL"])
+@pytest.mark.parametrize("backend", ["etcd", *slow("PostgreSQL")])
 def test_other_backends(backend, browser, request):
     with ExitStack() as stack:
         if backend == "etcd":

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from support.namespaces import why_no_namespaces
+from support.slow import slow
 
 PROGRAM = Path(__file__).parent / "programs/open_port.py"
 BOUND_PROGRAM = PROGRAM.with_name("bound_port.py")
@@ -23,7 +24,11 @@ SECRETS = "ada@example.com", "k3Jx9resetTokenQ7"
 
 @pytest.mark.parametrize(
     ("bind", "remote", "local"),
-    [("0.0.0.0", "192.0.2.1", "127.0.0.1"), ("[::]", "[2001:db8::1]", "[::1]"), ("[::]", "192.0.2.1", "127.0.0.1")],
+    [
+        ("0.0.0.0", "192.0.2.1", "127.0.0.1"),
+        *slow(("[::]", "[2001:db8::1]", "[::1]")),
+        ("[::]", "192.0.2.1", "127.0.0.1"),
+    ],
 )
 def test_other_machines_get_only_the_metrics_and_the_probes(harness, bind, remote, local):
     if reason := why_no_namespaces():

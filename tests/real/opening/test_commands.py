@@ -12,6 +12,7 @@ from coord._platform.clock import clock
 from real.cli.holding import Journal, LeaseProxy, is_gone
 from real.opening.harness import SMALL, ManyProcesses
 from support.command_line import Process, output, parsed, run
+from support.slow import slow
 from support.waiting import MAX_WAIT, until
 
 #: Short leases, for tests that wait for one to expire, and election timeouts to match.
@@ -77,7 +78,7 @@ def test_a_forked_child_keeps_no_control_socket(host: ManyProcesses) -> None:
 
 
 @pytest.mark.parametrize("host", [SHORT], indirect=True, ids=["short leases"])
-@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
+@pytest.mark.parametrize("number", [*slow(signal.SIGTERM), signal.SIGKILL])
 def test_a_programs_lock_stays_exclusive_during_a_takeover(host: ManyProcesses, directory: Path, number: int) -> None:
     """The lock is granted again only after the program has been terminated or its lease has expired."""
     host.start(2)

@@ -11,6 +11,7 @@ import coord
 from real.opening.fixtures import SMALL, Opener
 from support.node_group import QUICK
 from support.ports import free_addresses
+from support.slow import slow
 from support.waiting import MAX_WAIT, until
 
 
@@ -32,7 +33,7 @@ def is_gated(here: coord.Coordinator) -> bool:
     return here.lock("job").acquire(blocking=False) is None
 
 
-@pytest.mark.parametrize("how", ["worker", "helper", "Node"])
+@pytest.mark.parametrize("how", ["worker", *slow("helper", "Node")])
 def test_a_new_group_waits_for_the_holders_of_a_deleted_directory(harness, opened: Opener, how: str) -> None:
     """The old process is paused, so it cannot notice the loss. It has another TMPDIR."""
     host = harness.host("old")

@@ -27,6 +27,7 @@ from coord._platform.clock import clock
 from coord.transports import socket_paths
 from real.opening.fixtures import SMALL, Opener
 from support.command_line import output
+from support.slow import slow
 from support.waiting import MAX_WAIT, until
 
 #: How often a member starts and stops.
@@ -514,7 +515,7 @@ def _start(
         errors.append(error)
 
 
-@pytest.mark.parametrize(("mode", "starts"), [("thread", STARTS), ("process", STARTS // 10)])
+@pytest.mark.parametrize(("mode", "starts"), [("thread", STARTS), *slow(("process", STARTS // 10))])
 def test_repeated_starts_and_stops_leak_nothing(directory: Path, opened: Opener, mode: str, starts: int) -> None:
     def counts() -> tuple[int, int, list[str]]:
         names = [name for name in os.listdir(directory / "data") if "attach" in name]

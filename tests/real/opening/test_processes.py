@@ -69,6 +69,7 @@ def test_sigterm_hands_over_and_leaves_nothing(host: ManyProcesses) -> None:
         assert host.left_over() == []
 
 
+@pytest.mark.slow
 def test_a_process_that_starts_during_a_takeover(host: ManyProcesses) -> None:
     with host:
         host.start(2)
@@ -277,6 +278,7 @@ def test_workers_use_a_remote_member_while_theirs_is_paused(group: Hosts) -> Non
     assert other.call("entry", key="k", linearizable=True)[0] == 1
 
 
+@pytest.mark.slow
 def test_the_group_continues_without_a_whole_machine(group: Hosts) -> None:
     group.alive[0].call("put", key="k", value=0, timeout=60)
     name = group.leading()

@@ -53,7 +53,9 @@ def check_refused(host, service, source, *arguments, prefix=()):
     "arguments",
     [
         ("-c", SCRIPT),
-        ("-c", 'import coord, os; coord.open(data_dir=os.path.abspath("shared"))'),
+        pytest.param(
+            ("-c", 'import coord, os; coord.open(data_dir=os.path.abspath("shared"))'), marks=pytest.mark.slow
+        ),
         ("-m", "coord", "once", "run", "job", "key", "--create", "-d", "shared", "true"),
     ],
     ids=["from_env", "open", "command"],

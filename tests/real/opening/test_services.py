@@ -9,6 +9,7 @@ import pytest
 from coord._platform import containers
 from support.namespaces import why_no_namespaces, why_not_installed
 from support.pages import PAGES, ROOT, blocks, inline, read
+from support.slow import slow
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="platform: systemd and containers need Linux")
 
@@ -215,7 +216,7 @@ def test_existing_data_opens_on_one_machine_and_for_docker_exec(docker):
     assert docker(code, prefix=("sh", "-ec", script, "sh")).wait() == "1\n2\n3\n"
 
 
-@pytest.mark.parametrize("mode", ["thread", "process"])
+@pytest.mark.parametrize("mode", [*slow("thread"), "process"])
 def test_a_takeover_in_a_container_is_not_refused(docker, mode):
     code = f"""
 import coord, os
@@ -311,10 +312,12 @@ def test_django_may_link_its_default_directory_but_a_linked_release_does_not_cou
     ("code", "setting"),
     [
         (START, "COORD_DATA_DIR"),
-        ('import coord; coord.open(data_dir="shared")', "data_dir"),
+        *slow(('import coord; coord.open(data_dir="shared")', "data_dir")),
         ('import coord; coord.Node(data_dir="shared").start()', "data_dir"),
-        ('import coord; coord.Node(data_dir="shared", mode="process").start()', "data_dir"),
-        ('import asyncio, coord.aio; asyncio.run(coord.aio.from_env(data_dir="shared").start())', "COORD_DATA_DIR"),
+        *slow(
+            ('import coord; coord.Node(data_dir="shared", mode="process").start()', "data_dir"),
+            ('import asyncio, coord.aio; asyncio.run(coord.aio.from_env(data_dir="shared").start())', "COORD_DATA_DIR"),
+        ),
     ],
 )
 def test_a_unit_refuses_a_relative_path(host, run, code, setting):

@@ -3,6 +3,7 @@
 import pytest
 
 from real.postgres.worker_fixtures import deploy  # noqa: F401
+from support.slow import slow
 from support.waiting import MAX_WAIT, until
 
 # ruff: noqa: F811
@@ -21,7 +22,7 @@ def run_script(deployment, do, **arguments):
     return result
 
 
-@pytest.mark.parametrize("workers", [False, True], ids=["server", "all"])
+@pytest.mark.parametrize("workers", [*slow(False), True], ids=["server", "all"])
 def test_clock_steps_do_not_end_a_live_lease(deploy, workers):
     deployment = deploy(stepped=True, session_ttl=MAX_WAIT)
     holder, locks = deployment.spawn(), {"plain": None, "expiring": 600}

@@ -12,11 +12,12 @@ from real.released.behaviour import EXITING, PROGRAMS, missing_modules, observe
 from real.released.differences import DIFFERENCES
 from real.released.record import load
 from support.checkout import ROOT
-from support.releases import PREVIOUS
+from support.releases import PREVIOUS, files_of
 
 RECORD = load()
 #: Slow for another reason than the grace period.
 LONG_RUNNING = ("correct_long_running_leader",)
+RELEASED_FILES = files_of(PREVIOUS, "tests/real/released/programs")
 
 
 def expected(name):
@@ -24,8 +25,13 @@ def expected(name):
     return RECORD.programs[name]._replace(**changed)
 
 
+def guards_a_released_change(name):
+    """Return whether this is a correct program that the previous release already had, and that has no difference."""
+    return name.startswith("correct_") and PROGRAMS[name].name in RELEASED_FILES and name not in DIFFERENCES
+
+
 def parameter(name):
-    is_slow = name in LONG_RUNNING or expected(name).used_grace_period
+    is_slow = name in LONG_RUNNING or guards_a_released_change(name) or expected(name).used_grace_period
     return pytest.param(name, marks=[pytest.mark.slow] if is_slow else [])
 
 

@@ -13,6 +13,7 @@ from real.repository.guide_programs import DJANGO_SITE, OPENING, console, here, 
 from support.command_line import parsed, run
 from support.pages import ROOT, blocks, inline
 from support.ports import free_port
+from support.slow import slow, slow_except
 from support.waiting import until
 
 #: Each application defines `get` and `post`, which return a response, and `log_in`.
@@ -65,7 +66,7 @@ def application(framework: str) -> str:
     return APPLICATIONS[framework].replace("timeout=5", "timeout=0.5").replace("wait(5)", "wait(0.05)")
 
 
-@pytest.mark.parametrize("framework", APPLICATIONS)
+@pytest.mark.parametrize("framework", slow_except(["fastapi"], APPLICATIONS))
 def test_a_view_takes_the_lock_and_sees_the_flag_of_the_script(here, console, start, framework):
     web = console(application(framework))
     charge = "post('/charge/ada').text.replace(' ', '').strip()"
@@ -83,7 +84,7 @@ def test_a_plain_endpoint_takes_the_same_lock(here, console):
     until(lambda: web.ask("post('/refund/ada').json()") == "{'refunded': 'ada'}", "the request gets the lock")
 
 
-@pytest.mark.parametrize("framework", APPLICATIONS)
+@pytest.mark.parametrize("framework", slow_except(["django"], APPLICATIONS))
 def test_only_an_admin_sees_the_dashboard_and_its_flags(here, console, framework):
     here.config["flags/charging"] = True
     web = console(application(framework))
@@ -102,7 +103,7 @@ def test_the_metrics_port_shows_the_dashboard(host):
     until(lambda: "<title>" in str(get(port, "")), "the port serves the page")
 
 
-@pytest.mark.parametrize("framework", ["flask", "django"])
+@pytest.mark.parametrize("framework", [*slow("flask"), "django"])
 def test_the_leader_loop_runs(start, framework):
     assert start(application(framework) + "here.wait()").read().endswith("polls for orders")
 

@@ -30,6 +30,7 @@ from support.harness import Harness
 from support.pages import ROOT, blocks, inline, read, run_shell
 from support.ports import free_port
 from support.server import Server
+from support.slow import slow
 from support.waiting import MAX_WAIT, until
 
 DJANGO_JOBS, FLASK, FACTORY, TASKS = (
@@ -100,7 +101,7 @@ def check_clean_exit(server: Server) -> None:
     assert "Traceback" not in server.log()
 
 
-@pytest.mark.parametrize("code", [FASTAPI, MIGRATING_FASTAPI], ids=["plain", "migrating"])
+@pytest.mark.parametrize("code", [*slow(FASTAPI), MIGRATING_FASTAPI], ids=["plain", "migrating"])
 def test_the_fastapi_service(workdir: Path, code: str) -> None:
     httpx = pytest.importorskip("httpx")
     with start_uvicorn(workdir, replace(code, {'"report", 10': '"report", 1', "timeout=5": "timeout=0.5"})) as server:
@@ -134,6 +135,7 @@ def test_django_migrates_before_it_runs_the_job(workdir: Path) -> None:
         check_clean_exit(server)
 
 
+@pytest.mark.slow
 def test_a_gunicorn_worker_runs_the_job_of_flask(workdir: Path) -> None:
     pytest.importorskip("flask")
     (workdir / "app.py").write_text(FLASK + JOBS)
@@ -143,7 +145,7 @@ def test_a_gunicorn_worker_runs_the_job_of_flask(workdir: Path) -> None:
         check_clean_exit(server)
 
 
-@pytest.mark.parametrize("line", [WORKER.splitlines()[-1], FACTORY_WORKER])
+@pytest.mark.parametrize("line", [*slow(WORKER.splitlines()[-1]), FACTORY_WORKER])
 def test_the_dedicated_worker_runs_the_job_of_flask(workdir: Path, line: str) -> None:
     pytest.importorskip("flask")
     (workdir / "app.py").write_text(FLASK + JOBS)
@@ -154,6 +156,7 @@ def test_the_dedicated_worker_runs_the_job_of_flask(workdir: Path, line: str) ->
         check_clean_exit(server)
 
 
+@pytest.mark.slow
 def test_the_main_process_of_celery_runs_the_job(workdir: Path) -> None:
     pytest.importorskip("celery")
     (workdir / "tasks.py").write_text(TASKS + JOBS)
@@ -198,6 +201,7 @@ def test_the_data_of_the_image_outlives_its_container(workdir: Path) -> None:
         shutil.rmtree(container)
 
 
+@pytest.mark.slow
 def test_the_first_container_starts_a_group(workdir: Path) -> None:
     httpx = pytest.importorskip("httpx")
     port, metrics = free_port(), f"127.0.0.1:{free_port()}"

@@ -117,6 +117,7 @@ def test_sigterm_ends_every_program_without_its_store(store):
     assert not programs.failures
 
 
+@pytest.mark.slow
 def test_the_worker_of_the_tutorial_resumes(postgresql, tmp_path):
     # A worker that only waits for the lock gets no error, so this file makes an invoice last into the outage.
     stall = tmp_path / "stall"

@@ -211,6 +211,7 @@ def test_prometheus_sees_a_failover_on_one_machine(reader: Reader) -> None:
     assert json.loads((reader.directory / "coord-dashboard.json").read_text())["panels"]
 
 
+@pytest.mark.slow
 def test_three_machines_survive_the_loss_of_the_leader(reader: Reader) -> None:
     # The variable is expanded here, so that the ports can be replaced.
     commands = [START_MACHINE.replace("$n", number) for number in "123"]

@@ -88,7 +88,7 @@ def test_the_fixtures(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     "also",
-    [(), PLUGIN, pytest.param(("-p", "coord"), marks=pytest.mark.slow)],
+    [(), *(pytest.param(also, marks=pytest.mark.slow) for also in (PLUGIN, ("-p", "coord")))],
     ids=["by itself", "and by -p", "and by its short name"],
 )
 def test_the_plugin_loads_where_coord_is_installed(tmp_path: Path, installed: Path, also: tuple[str, ...]) -> None:
@@ -97,6 +97,7 @@ def test_the_plugin_loads_where_coord_is_installed(tmp_path: Path, installed: Pa
     assert (code, "1 passed" in text) == (0, True), text
 
 
+@pytest.mark.slow
 def test_the_plugin_can_be_named_in_a_conftest(tmp_path: Path, installed: Path) -> None:
     write(tmp_path, 'pytest_plugins = ["coord.testing.plugin"]\n', "conftest.py")
     write(tmp_path, ONE_NODE)
@@ -228,6 +229,7 @@ def seeds(text: str) -> list[str]:
     return re.findall(r"^coord.testing.Group\(.*seed (\d+)\)", text, re.MULTILINE)
 
 
+@pytest.mark.slow
 def test_the_seed_comes_from_the_name_and_can_be_given(tmp_path: Path) -> None:
     write(tmp_path, FAILING)
     (tmp_path / "deeper").mkdir()
@@ -272,6 +274,7 @@ def test_the_names_in_the_documentation_exist() -> None:
         assert hasattr(coord.testing.plugin, name), name
 
 
+@pytest.mark.slow
 def test_the_example_runs_under_pytest(tmp_path: Path) -> None:
     write(tmp_path, EXAMPLE.read_text(encoding="utf-8"), EXAMPLE.name)
     code, text = run(tmp_path, *PLUGIN)

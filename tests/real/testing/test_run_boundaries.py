@@ -7,6 +7,7 @@ import textwrap
 import pytest
 
 from real.testing.project import PLUGIN, PYTEST, SETTINGS, SHOP, TEST
+from support.slow import slow, slow_except
 
 XDIST = ("-p", "xdist.plugin", "-n", "1")
 RUNNERS = {
@@ -49,7 +50,11 @@ def test_own_directory(tmp_path, monkeypatch):
 """
 
 
-@pytest.mark.parametrize("options", [(), PLUGIN, XDIST, (*PLUGIN, *XDIST, "--basetemp=base")], ids=" ".join)
+@pytest.mark.parametrize(
+    "options",
+    [(), *(pytest.param(one, marks=pytest.mark.slow) for one in (PLUGIN, XDIST)), (*PLUGIN, *XDIST, "--basetemp=base")],
+    ids=" ".join,
+)
 def test_a_handle_that_a_fixture_or_a_test_creates(run, tmp_path, options):
     if "-n" in options:
         pytest.importorskip("xdist")
@@ -81,12 +86,13 @@ def test():
     assert not (tmp_path / "real").exists()
 
 
+@pytest.mark.parametrize("script", slow_except(["parallel"], RUNNERS), indirect=True)
 def test_a_script_that_only_runs_tests(script, tmp_path):
     assert re.search("2 passed|Ran 2 tests", script())
     assert not (tmp_path / "real").exists()
 
 
-@pytest.mark.parametrize("before", ["", "here.config['before'] = True"], ids=["unused", "used"])
+@pytest.mark.parametrize("before", [*slow(""), "here.config['before'] = True"], ids=["unused", "used"])
 def test_the_work_around_the_tests_uses_the_real_group(script, real_keys, before):
     script(f"import django; django.setup(); from shop import here; {before}", "here.config['after'] = True")
     assert real_keys() == ({"before", "after"} if before else {"after"})
@@ -105,7 +111,7 @@ for method in {"fork", "spawn"} & {*multiprocessing.get_all_start_methods()}:
     assert real_keys() == {"fork", "spawn"} & {*multiprocessing.get_all_start_methods()}
 
 
-@pytest.mark.parametrize("runner", ["pytest", "django"])
+@pytest.mark.parametrize("runner", [*slow("pytest"), "django"])
 def test_a_handle_with_a_lock_stays_in_the_real_group(run, real_keys, runner):
     pytest.importorskip("django")
     before = "import django; django.setup(); from shop import here; hold = here.lock('staging').acquire()"
@@ -121,7 +127,7 @@ def test_only_django_ends_an_ephemeral_key_from_before_the_tests(run, runner, ke
     assert ("ephemeral keys in the real group have ended" in printed) == (runner == "django")
 
 
-@pytest.mark.parametrize("before", ["", "shop.here.config.get('work')"], ids=["unused", "used"])
+@pytest.mark.parametrize("before", [*slow(""), "shop.here.config.get('work')"], ids=["unused", "used"])
 def test_a_thread_that_works_during_pytest_keeps_the_real_group(run, real_keys, before):
     program = f"""
 import concurrent.futures, shop

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from support.server import environment
+from support.slow import slow
 from support.waiting import LONG_WAIT
 
 SHOP = """
@@ -105,7 +106,7 @@ class Test(unittest.TestCase):
 """
 
 
-@pytest.mark.parametrize("store", ["postgresql://127.0.0.1:{}/db", "etcd://127.0.0.1:{}"])
+@pytest.mark.parametrize("store", ["postgresql://127.0.0.1:{}/db", *slow("etcd://127.0.0.1:{}")])
 def test_a_store_is_replaced_too_and_that_is_logged_once(run, store):
     if store.startswith("postgresql"):
         pytest.importorskip("psycopg")

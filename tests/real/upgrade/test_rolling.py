@@ -111,6 +111,7 @@ def upgrade(group: Group, next_release: Path) -> None:
     wait_for("the version rises", lambda: cluster_versions(group) == {NEXT}, group)
 
 
+@pytest.mark.slow
 def test_an_older_release_refuses_to_start_after_the_upgrade(group: Group, next_release: Path) -> None:
     """The member finds the newer version in its own log. The others continue, and it can rejoin after an upgrade."""
     upgrade(group, next_release)

@@ -43,6 +43,7 @@ def test_a_stale_write_to_an_unguarded_file_is_detected(tmp_path: Path) -> None:
         run(UNGUARDED, tmp_path)
 
 
+@pytest.mark.slow
 def test_measurement(tmp_path: Path) -> None:
     """Run all measurements in sequence on one group."""
     with group(tmp_path) as harness:

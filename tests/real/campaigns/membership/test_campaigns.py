@@ -33,6 +33,7 @@ def test_misuse(tmp_path: Path) -> None:
     assert misuse.misuse_all(tmp_path, FULL)
 
 
+@pytest.mark.slow
 def test_a_second_bootstrap_at_the_same_addresses_is_another_group(tmp_path: Path) -> None:
     assert misuse.found_again(tmp_path)
 

@@ -26,6 +26,7 @@ def test_other_workers_take_over_from_the_preferred_worker(harness: Harness) -> 
     journal.check(driver.events(*journal.KINDS))
 
 
+@pytest.mark.slow
 def test_workers_of_the_previous_release_share_a_schedule_with_this_release(
     harness: Harness, tmp_path_factory: pytest.TempPathFactory
 ) -> None:

@@ -42,6 +42,7 @@ def test_every_fault_on_a_store(harness, store):
     run(harness, store, ON_STORES)
 
 
+@pytest.mark.slow
 def test_a_leader_that_does_not_stop_its_thread_is_caught(harness):
     campaign = Campaign(harness, "one_machine", "careless")
     campaign.run([Campaign.resignation])

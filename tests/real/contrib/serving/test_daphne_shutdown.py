@@ -34,6 +34,7 @@ application = coord.contrib.asgi.Middleware(hello, here)
 """
 
 
+@pytest.mark.slow
 def test_a_request_during_the_shutdown_is_refused(directory):
     (directory / "late.py").write_text(APPLICATION)
     socket = str(directory / "socket")

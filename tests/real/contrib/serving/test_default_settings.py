@@ -72,6 +72,7 @@ def test_the_work_finishes_after_sigterm(name, directory, request):
         assert "Traceback" not in server.log()
 
 
+@pytest.mark.slow
 def test_the_work_resumes_after_sigterm_has_made_uwsgi_reload(directory, request):
     with started("pyuwsgi", directory, request) as server:
         old = await_workers(server, SETUPS["pyuwsgi"])

@@ -88,7 +88,7 @@ def await_migrations(server, count):
 
 
 @pytest.mark.parametrize(
-    "kind", ["factory", "lifespan", "uwsgi", *slow("gthread", "gevent", "preloaded-lifespan", "asgi", "uvicorn")]
+    "kind", [*slow("factory"), "lifespan", "uwsgi", *slow("gthread", "gevent", "preloaded-lifespan", "asgi", "uvicorn")]
 )
 def test_a_temporary_error_ends_only_the_new_worker(directory, kind):
     (directory / "fault").write_text("raise coord.LockLost('the migration lost its lock')")
@@ -118,8 +118,12 @@ def test_a_failed_worker_delays_its_replacement_but_not_a_stop(directory):
     ("kind", "error"),
     [
         ("factory", "KeyError"),
-        ("preload", "coord.LockLost"),
-        *slow(("factory", "coord.QuotaExceeded"), ("lifespan", "KeyError"), ("uwsgi-one", "KeyError")),
+        *slow(
+            ("preload", "coord.LockLost"),
+            ("factory", "coord.QuotaExceeded"),
+            ("lifespan", "KeyError"),
+            ("uwsgi-one", "KeyError"),
+        ),
     ],
 )
 def test_any_other_failure_stops_the_server(directory, kind, error):

@@ -127,6 +127,7 @@ def test_coord_worker_keeps_the_lock_of_a_function_on_a_thread(directory, succes
         check_handover(server, successor.lock("export", timeout=MAX_WAIT))
 
 
+@pytest.mark.slow
 def test_a_warm_shutdown_of_celery_keeps_the_leadership_of_a_task(directory, successor):
     pytest.importorskip("celery")
     with running(directory, CELERY, "celery -A export worker --pool threads") as server:

@@ -85,7 +85,7 @@ def await_log(server, text, count=1):
     assert server.process.poll() is None, server.log()
 
 
-@pytest.mark.parametrize("kind", ["gunicorn", "read", *slow("preload", "gevent", "lifespan", "uwsgi")])
+@pytest.mark.parametrize("kind", ["gunicorn", *slow("read", "preload", "gevent", "lifespan", "uwsgi")])
 def test_a_server_boots_once_its_group_is_available(directory, kind):
     with serve(directory, kind, SHORT_ATTEMPTS="1") as server:
         await_log(server, FAILED_ATTEMPT)

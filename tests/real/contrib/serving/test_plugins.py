@@ -233,7 +233,7 @@ app.run(port=int(sys.argv[1]), debug=sys.argv[2] == "true")
 """
 
 
-@pytest.mark.parametrize("reloads", ["true", "None"])
+@pytest.mark.parametrize("reloads", [*slow("true"), "None"])
 def test_flask_serves_under_app_run_without_a_request(directory, reloads, monkeypatch):
     pytest.importorskip("flask")
     (directory / "shop.py").write_text(FLASK)
@@ -277,7 +277,7 @@ def declare(**details):  # with this short delay, an earlier declaration could b
 """
 
 
-@pytest.mark.parametrize("watches", [True, False])
+@pytest.mark.parametrize("watches", [True, *slow(False)])
 def test_celery_without_a_broker_reports_that_reason(directory, monkeypatch, watches):
     pytest.importorskip("celery")
     (directory / "shop.py").write_text(CELERY)

@@ -34,6 +34,7 @@ from support.ports import free_port
 from support.postgres_fixtures import postgres, postgres_template  # noqa: F401
 from support.server import Server
 from support.server_options import PRELOAD, UVICORN, UWSGI, UWSGI_RECOMMENDED, checked
+from support.slow import slow
 from support.waiting import MAX_WAIT, until
 
 NEITHER = ()
@@ -51,14 +52,16 @@ SETUPS = {
         f"{GUNICORN} real.contrib.serving.web:wsgi --max-requests 3 --threads 2", 1, default=NEITHER
     ),
     "gunicorn-uvicorn": Setup(f"{UVICORN_WORKER} real.contrib.serving.asgi:app", 2, default=NEITHER),
-    "gunicorn-uvicorn-preload": Setup(f"{UVICORN_WORKER} real.contrib.serving.asgi:app {PRELOAD}", 2),
+    "gunicorn-uvicorn-preload": Setup(f"{UVICORN_WORKER} real.contrib.serving.asgi:app {PRELOAD}", 2, default=NEITHER),
     "uvicorn": Setup(f"{UVICORN} real.contrib.serving.asgi:app --workers 2", 2, default=NEITHER),
     # With several workers, Hypercorn kills the others when the first has exited. coord logs a warning.
-    "hypercorn": Setup("hypercorn real.contrib.serving.asgi:app --bind unix:{socket}", 1),
+    "hypercorn": Setup("hypercorn real.contrib.serving.asgi:app --bind unix:{socket}", 1, default=NEITHER),
     "hypercorn-wsgi": Setup("hypercorn real.contrib.serving.web:wsgi --bind unix:{socket}", 1, default=NEITHER),
     "daphne": Setup("daphne real.contrib.serving.asgi:app --unix-socket {socket}", 0, default=NEITHER),
-    "waitress": Setup("waitress --unix-socket {socket} real.contrib.serving.web:wsgi", 0, rules=PLUGIN),
-    "coord-worker": Setup("coord worker real.contrib.serving.application:here", 0),
+    "waitress": Setup(
+        "waitress --unix-socket {socket} real.contrib.serving.web:wsgi", 0, default=NEITHER, rules=PLUGIN
+    ),
+    "coord-worker": Setup("coord worker real.contrib.serving.application:here", 0, default=NEITHER),
     "granian": Setup("granian real.contrib.serving.web:wsgi --interface wsgi --workers 2 --uds {socket}", 2),
     "uwsgi": Setup(f"{UWSGI} --module real.contrib.serving.web:wsgi", 2),
     "uwsgi-chain-reload": Setup(
@@ -68,27 +71,35 @@ SETUPS = {
     "uwsgi-fork-hooks": Setup(
         f"{UWSGI} --module real.contrib.serving.web:wsgi --py-call-uwsgi-fork-hooks", 2, default=NEITHER
     ),
-    "flask-gunicorn": Setup(f"{GUNICORN} real.contrib.serving.flask_app:app --workers 2", 2),
+    "flask-gunicorn": Setup(f"{GUNICORN} real.contrib.serving.flask_app:app --workers 2", 2, default=NEITHER),
     "flask-gunicorn-preload": Setup(
         f"{GUNICORN} real.contrib.serving.flask_app:app --workers 2 {PRELOAD}", 2, default=NEITHER
     ),
     "flask-reloader": Setup("flask --app real.contrib.serving.flask_app run --debug --port {port}", 1),
     "celery": Setup(f"celery --app real.contrib.serving.tasks {CELERY}", 0, tasks=2),
-    "rq": Setup("rq.cli worker -c real.contrib.serving.worker --url unix://{directory}/redis", 0, tasks=1),
-    "dramatiq": Setup("dramatiq real.contrib.serving.actors --processes 2 --threads 1", 2),
+    "rq": Setup(
+        "rq.cli worker -c real.contrib.serving.worker --url unix://{directory}/redis", 0, tasks=1, default=NEITHER
+    ),
+    "dramatiq": Setup("dramatiq real.contrib.serving.actors --processes 2 --threads 1", 2, default=NEITHER),
     # A management command runs beside this server.
     "django-wsgi": Setup(f"{GUNICORN} real.contrib.serving.project.wsgi --workers 2 {PRELOAD}", 2, tasks=1),
     "django-asgi": Setup(f"{UVICORN} real.contrib.serving.project.asgi:application", 0),
     "django-asgi-daphne": Setup(
-        "daphne real.contrib.serving.project.asgi:application --unix-socket {socket}", 0, rules=PLUGIN
+        "daphne real.contrib.serving.project.asgi:application --unix-socket {socket}", 0, default=NEITHER, rules=PLUGIN
     ),
-    "django-asgi-channels": Setup(f"{UVICORN} real.contrib.serving.project.routing:application", 0, rules=PLUGIN),
+    "django-asgi-channels": Setup(
+        f"{UVICORN} real.contrib.serving.project.routing:application", 0, default=NEITHER, rules=PLUGIN
+    ),
     "django-worker": Setup("real.contrib.serving.project.manage coord worker", 0, rules=PLUGIN),
-    "django-uwsgi": Setup(f"{UWSGI} --module real.contrib.serving.project.wsgi --py-call-uwsgi-fork-hooks", 2),
+    "django-uwsgi": Setup(
+        f"{UWSGI} --module real.contrib.serving.project.wsgi --py-call-uwsgi-fork-hooks", 2, default=NEITHER
+    ),
     "django-uwsgi-file": Setup(f"{UWSGI} --wsgi-file '{WSGI_FILE}' --lazy-apps", 2, default=NEITHER, rules=PLUGIN),
-    "django-reloader": Setup("real.contrib.serving.project.manage runserver 127.0.0.1:{port}", 1),
-    "django-celery": Setup(f"celery --app real.contrib.serving.project.celery {CELERY}", 0, tasks=2, rules=PLUGIN),
-    "pool-fork": Setup("real.contrib.serving.pool fork", 0, tasks=2, default=BOTH),
+    "django-reloader": Setup("real.contrib.serving.project.manage runserver 127.0.0.1:{port}", 1, default=NEITHER),
+    "django-celery": Setup(
+        f"celery --app real.contrib.serving.project.celery {CELERY}", 0, tasks=2, default=NEITHER, rules=PLUGIN
+    ),
+    "pool-fork": Setup("real.contrib.serving.pool fork", 0, tasks=2),
     "pool-spawn": Setup("real.contrib.serving.pool spawn", 0, tasks=2, default=NEITHER),
     "pool-forkserver": Setup("real.contrib.serving.pool forkserver", 0, tasks=2, default=NEITHER),
 }
@@ -232,7 +243,7 @@ def start_request(server, pool):
 
 
 @pytest.mark.parametrize("options", ["", pytest.param("--threads 2", marks=pytest.mark.slow)])
-@pytest.mark.parametrize("signalled", ["busy", "worker-first", "master-first"])
+@pytest.mark.parametrize("signalled", ["busy", *slow("worker-first", "master-first")])
 def test_uwsgi_stops_on_sigterm_after_its_work_has_finished(directory, signalled, options):
     def terminate(worker):
         master = server.process.pid

@@ -12,6 +12,7 @@ from real.contrib.serving.events import events
 from support.ports import free_port
 from support.server import Server
 from support.server_options import UVICORN, UWSGI, checked
+from support.slow import slow_except
 from support.waiting import MAX_WAIT, until
 
 for module in "daphne", "fastapi", "granian", "gunicorn", "hypercorn", "pyuwsgi", "quart", "uvicorn", "waitress":
@@ -74,9 +75,11 @@ ROWS = {
     ),
     "worker": Row("coord worker real.contrib.serving.shop:flask"),
 }
+#: One row for each server.
+IN_CI = "gunicorn", "uwsgi", "granian", "waitress", "flask", "hypercorn-quart", "uvicorn", "daphne", "worker"
 
 
-@pytest.mark.parametrize("name", ROWS)
+@pytest.mark.parametrize("name", slow_except(IN_CI, ROWS))
 def test_the_work_runs_between_startup_and_shutdown(directory, name):
     row = ROWS[name]
     command = checked(row.command.replace("{port}", str(free_port())))

@@ -10,6 +10,7 @@ import pytest
 
 import coord
 from support.server import Server
+from support.slow import slow_after, slow_except
 from support.waiting import MAX_WAIT, until
 
 PRELUDE = """
@@ -232,7 +233,7 @@ here.on_leader(lambda leadership: (yield say(signal.getsignal(signal.SIGHUP) == 
         await_log(server, "<True>")
 
 
-@pytest.mark.parametrize("factory", CONTEXT_MANAGERS, ids=["sync", "async"])
+@pytest.mark.parametrize("factory", slow_after(1, CONTEXT_MANAGERS), ids=["sync", "async"])
 def test_a_factory_tears_down_after_the_work_has_finished(directory, factory):
     source = f"""
 @here.on_leader
@@ -251,7 +252,7 @@ def lead(leadership):
         assert server.log().index("<finished>") < server.log().index("<closed>")
 
 
-@pytest.mark.parametrize("factory", CONTEXT_MANAGERS, ids=["sync", "async"])
+@pytest.mark.parametrize("factory", slow_except(CONTEXT_MANAGERS[1:], CONTEXT_MANAGERS), ids=["sync", "async"])
 def test_the_teardown_runs_after_a_failure_and_its_own_error_is_reported(directory, factory):
     source = f"""
 {factory}

@@ -29,9 +29,8 @@ pytestmark = [
     pytest.mark.skipif(not os.path.exists("/proc/self/ns"), reason="platform: the drill needs Linux"),
 ]
 
-#: One fault for each way to be wrong: asking only the local member, only reading, counting only the Raft leader's
-#: links, blaming members that were not asked, and forgetting intermittent faults.
-IN_CI = "leader-link-cut", "etcd-full", "follower-link-cut", "majority-lost", "crash-loop"
+#: These faults catch a tool that asks only the local member, only reads, or blames members that it has not asked.
+IN_CI = "leader-link-cut", "etcd-full", "majority-lost"
 #: A verdict that rests on the absence of a report counts only once the tools have had this many seconds to react.
 REACTION_SECONDS = 20.0
 

@@ -22,6 +22,7 @@ import coord
 from coord.cli.commands import build_parser
 from coord.cli.connection.selection import OUTDATED
 from coord.cli.main import main
+from support.fork_server import WITH_COMMANDS
 from support.pages import without_load_warnings
 from support.programs import Program
 from support.waiting import MAX_WAIT, until
@@ -143,8 +144,10 @@ class Process:
         # Tests read the output after the command has exited, so the files last as long as this object.
         directory = Path(tempfile.mkdtemp(prefix="coord-output-"))
         weakref.finalize(self, shutil.rmtree, directory, ignore_errors=True)
-        forked = all(name.startswith("COORD_") for name in more) and "coord.cli.commands"
-        self._program = Program(directory, ["-m", "coord.cli", *arguments], environment(**more), forked=forked, cwd=cwd)
+        forked = all(name.startswith("COORD_") for name in more) and WITH_COMMANDS
+        # In a new session, the kernel would discard SIGTSTP, with which a test tries to suspend a forked command.
+        options = {"forked": forked, "new_session": not forked, "cwd": cwd}
+        self._program = Program(directory, ["-m", "coord.cli", *arguments], environment(**more), **options)
         self._program.close_input()
         self.process = self._program.process
 

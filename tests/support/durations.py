@@ -9,11 +9,7 @@ from typing import Any
 
 import pytest
 
-
-def _cpu_seconds() -> float:
-    """Return the CPU time of this process and of the children that it has reaped."""
-    times = os.times()
-    return times.user + times.system + times.children_user + times.children_system
+from support.fork_server import cpu_seconds
 
 
 class Recorder:
@@ -25,13 +21,13 @@ class Recorder:
         self._tests: dict[str, dict[str, float]] = defaultdict(lambda: {"wall": 0.0, "cpu": 0.0})
 
     def pytest_collection_finish(self) -> None:
-        self._reported_cpu = _cpu_seconds()
+        self._reported_cpu = cpu_seconds()
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_makereport(self) -> Iterator[Any]:
         report = yield
         # xdist sends a report's attributes to the controller.
-        report.cpu = _cpu_seconds() - self._reported_cpu
+        report.cpu = cpu_seconds() - self._reported_cpu
         self._reported_cpu += report.cpu
         return report
 

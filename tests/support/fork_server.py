@@ -2,7 +2,7 @@
 
 Importing coord takes most of the CPU time of a short program. A forked program is still a real process, with its own
 arguments, environment, working directory and standard streams, and it exits through the normal interpreter shutdown.
-Use `subprocess` for a program that needs interpreter options, or that must act before coord is imported.
+CONTRIBUTING.md lists the programs that need a new interpreter instead.
 """
 
 import atexit
@@ -17,26 +17,29 @@ import subprocess
 import sys
 import tempfile
 import threading
+import time
 from collections.abc import Mapping, Sequence
-from contextlib import ExitStack
-from functools import cache
+from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import IO, Any
+from typing import IO, Any, Self
 
 from support.checkout import TESTS, search_path
 from support.pausing import pause
 from support.waiting import LONG_WAIT, until
 
+#: The modules that a server imports in advance. Each xdist worker starts a server for each module that its tests use.
+WITH_COORD, WITH_COMMANDS, WITH_DJANGO = "coord._entry_points.opening", "coord.cli.commands", "support.with_django"
 #: Prefixes of the variables that take effect before the fork. Each set of values gets its own server.
 _READ_AT_STARTUP = ("PYTHON", "PROMETHEUS_")
 _starting = threading.Lock()
+_servers: dict[tuple[str, frozenset[tuple[str, str]]], _Server] = {}
 
 
 class ForkedProcess:
     """Runs `python ARGUMENTS`, where the arguments start with a script, `-c CODE` or `-m MODULE`.
 
-    It has the parts of the `subprocess.Popen` interface that tests use. Each standard stream is a file or
-    `subprocess.PIPE`. The server imports the module `preload` before it forks.
+    It has the parts of the `subprocess.Popen` interface that tests use. Each standard stream is a file,
+    `subprocess.PIPE`, or None for that of this process. The server imports the module `preload` before it forks.
     """
 
     def __init__(
@@ -48,18 +51,21 @@ class ForkedProcess:
         text: bool = False,
         env: Mapping[str, str] | None = None,
         cwd: str | Path | None = None,
-        preload: str = "coord._entry_points.opening",
+        start_new_session: bool = False,
+        preload: str = WITH_COORD,
     ) -> None:
         environment = dict(env or {**os.environ, "PYTHONPATH": search_path()})
         early = frozenset(pair for pair in environment.items() if pair[0].startswith(_READ_AT_STARTUP))
         with _starting:
-            self._server = _server(preload, early)
+            if (preload, early) not in _servers:
+                _servers[preload, early] = _Server(preload, early)
+            self._server = _servers[preload, early]
         self._code: int | None = None
         self._lock = threading.Lock()
         pipes: list[Any] = []
         theirs: list[int] = []
         with ExitStack() as stack:
-            for stream, mode in ((stdin, "w"), (stdout, "r"), (stderr, "r")):
+            for number, (stream, mode) in enumerate(((stdin, "w"), (stdout, "r"), (stderr, "r"))):
                 if stream == subprocess.PIPE:
                     own, other = os.pipe() if mode == "r" else reversed(os.pipe())
                     stack.callback(os.close, other)
@@ -67,10 +73,19 @@ class ForkedProcess:
                     theirs.append(other)
                 else:
                     pipes.append(None)
-                    theirs.append(stream.fileno())
-            request = [*map(str, arguments)], environment, str(cwd or os.getcwd())
+                    theirs.append(number if stream is None else stream.fileno())
+            request = [*map(str, arguments)], environment, os.path.abspath(cwd or os.curdir), start_new_session
             self.pid: int = self._server.call("start", *request, descriptors=theirs)
         self.stdin, self.stdout, self.stderr = pipes
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        for pipe in filter(None, (self.stdout, self.stderr, self.stdin)):
+            with suppress(BrokenPipeError):
+                pipe.close()
+        self.wait()
 
     def poll(self) -> int | None:
         with self._lock:
@@ -87,6 +102,9 @@ class ForkedProcess:
         if self.poll() is None:
             os.kill(self.pid, number)
 
+    def kill(self) -> None:
+        self.send_signal(signal.SIGKILL)
+
     def pause(self) -> None:
         """Send SIGSTOP, and return once all threads have stopped."""
         self._server.call("pause", self.pid)
@@ -99,8 +117,18 @@ def run_forked(*arguments: str | Path, timeout: float = LONG_WAIT, **options: An
         try:
             code = process.wait(timeout)
         finally:
-            process.send_signal(signal.SIGKILL)
+            process.kill()
         return subprocess.CompletedProcess(arguments, code, _contents(out), _contents(err))
+
+
+def cpu_seconds() -> float:
+    """Return the CPU time of this process, its fork servers, and the children that any of them has reaped."""
+    return _own_cpu_seconds() + sum(server.cpu_seconds for server in list(_servers.values()))
+
+
+def _own_cpu_seconds() -> float:
+    times = os.times()
+    return times.user + times.system + times.children_user + times.children_system
 
 
 def _contents(file: IO[str]) -> str:
@@ -113,6 +141,8 @@ class _Server:
 
     def __init__(self, preload: str, early: frozenset[tuple[str, str]]) -> None:
         others = {name: value for name, value in os.environ.items() if not name.startswith(_READ_AT_STARTUP)}
+        #: The CPU time of the server and its reaped children, as of its last response.
+        self.cpu_seconds = 0.0
         self._socket, theirs = socket.socketpair()
         self._lock = threading.Lock()
         program = f"__import__('sys').path.append({str(TESTS)!r}); __import__('support.fork_server').fork_server.main()"
@@ -132,7 +162,8 @@ class _Server:
         """Send a request, and return the response. `_serve` lists the requests."""
         with self._lock:
             _send(self._socket, request, descriptors)
-            return _receive(self._socket)[0]
+            (response, self.cpu_seconds), _ = _receive(self._socket)
+            return response
 
     def _close(self, owner: int) -> None:
         if os.getpid() == owner:
@@ -140,9 +171,6 @@ class _Server:
             self._socket.close()
             _, errors = self._process.communicate()
             assert self._process.returncode == 0, errors
-
-
-_server = cache(_Server)
 
 
 def _send(connection: socket.socket, message: object, descriptors: Sequence[int] = ()) -> None:
@@ -171,19 +199,25 @@ def _serve() -> list[str]:
             except EOFError:
                 sys.exit()
             match request:
-                case ["start", arguments, environment, cwd]:
-                    if not (response := os.fork()):
+                case ["start", arguments, environment, cwd, start_new_session]:
+                    seconds = _own_cpu_seconds()
+                    if not os.fork():
+                        if start_new_session:
+                            os.setsid()
+                        # The child responds, so that its process group exists before the client can signal it.
+                        _send(connection, (os.getpid(), seconds))
                         _set_up_child(environment, cwd, descriptors)
                         return list(arguments)
+                    for descriptor in descriptors:
+                        os.close(descriptor)
+                    continue
                 case ["poll", pid]:
                     exited, status = os.waitpid(pid, os.WNOHANG)
                     response = os.waitstatus_to_exitcode(status) if exited else None
                 case ["pause", pid]:
                     pause(pid)
                     response = None
-            for descriptor in descriptors:
-                os.close(descriptor)
-            _send(connection, response)
+            _send(connection, (response, _own_cpu_seconds()))
 
 
 def _set_up_child(environment: dict[str, str], cwd: str, streams: list[int]) -> None:
@@ -193,6 +227,7 @@ def _set_up_child(environment: dict[str, str], cwd: str, streams: list[int]) -> 
     os.chdir(cwd)
     os.environ.clear()
     os.environ.update(environment)
+    time.tzset()
 
 
 def main() -> None:
@@ -202,11 +237,12 @@ def main() -> None:
     namespace = vars(sys.modules["__main__"])
     match _serve():
         case ["-m", module, *rest]:
-            sys.argv[1:] = rest
+            sys.argv[1:], sys.path[0] = rest, os.getcwd()
             runpy.run_module(module, run_name="__main__", alter_sys=True)
         case ["-c", code, *rest]:
             sys.argv[1:] = rest
             exec(compile(code, "<string>", "exec", dont_inherit=True), namespace)
         case [script, *rest]:
-            sys.argv[:], sys.path[0], namespace["__file__"] = [script, *rest], os.path.dirname(script), script
-            exec(compile(Path(script).read_text(), script, "exec", dont_inherit=True), namespace)
+            path = os.path.abspath(script)
+            sys.argv[:], sys.path[0], namespace["__file__"] = [script, *rest], os.path.dirname(path), path
+            exec(compile(Path(path).read_bytes(), path, "exec", dont_inherit=True), namespace)

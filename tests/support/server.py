@@ -16,6 +16,7 @@ from typing import Any
 import coord
 from coord._platform.clock import clock
 from support.checkout import search_path
+from support.fork_server import WITH_COORD, run_forked
 from support.programs import Program
 from support.waiting import MAX_WAIT
 
@@ -27,23 +28,22 @@ def environment(**variables: str) -> dict[str, str]:
     return {**os.environ, "PYTHONPATH": search_path(Path(coord.__file__).parent.parent), **variables}
 
 
-def run(*arguments: str, directory: Path | None = None, **variables: str) -> str:
-    """Run a Python program, check that it succeeds, and return its output."""
-    done = subprocess.run(
-        [sys.executable, *arguments],
-        capture_output=True,
-        text=True,
-        env=environment(**variables),
-        cwd=directory,
-        timeout=2 * MAX_WAIT,
-        check=False,
-    )
+def run(*arguments: str, directory: Path | None = None, forked: bool | str = True, **variables: str) -> str:
+    """Run a Python program, check that it succeeds, and return its output. forked: as for `Program`."""
+    options: dict[str, Any] = {"env": environment(**variables), "cwd": directory, "timeout": 2 * MAX_WAIT}
+    if forked:
+        done = run_forked(*arguments, preload=WITH_COORD if forked is True else forked, **options)
+    else:
+        done = subprocess.run([sys.executable, *arguments], capture_output=True, text=True, check=False, **options)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
 
 
 class Server:
-    """A process group, which is killed at the end of the `with` block."""
+    """A process group, which is killed at the end of the `with` block.
+
+    It gets a new interpreter, because a server decides which of its processes import the application and coord.
+    """
 
     def __init__(
         self,
@@ -60,7 +60,8 @@ class Server:
         self.lost: list[Exception] = []
         arguments = ["-m", *(part.replace("{socket}", str(self.socket)) for part in command)]
         variables = environment(DATA=str(self.data), **{"XDG_RUNTIME_DIR": str(directory), **(variables or {})})
-        self._program = Program(directory, arguments, variables, cwd=cwd or Path.cwd(), log=directory / "log")
+        options = {"forked": False, "cwd": cwd or Path.cwd(), "log": directory / "log"}
+        self._program = Program(directory, arguments, variables, **options)
         self._program.close_input()
         self.process = self._program.process
 

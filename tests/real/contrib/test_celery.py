@@ -122,7 +122,7 @@ def test_the_coordinator_is_imported_from_the_project_directory(directory: Path)
     (directory / "coordinator_of_mine.py").write_text(
         "import coord\nhere = coord.Node('mine', registry=None).start()\n"
     )
-    assert run("-c", FOUND, directory=directory) == "mine\n"
+    assert run("-c", FOUND, directory=directory, forked=False) == "mine\n"
 
 
 def sent_count(here: coord.Client) -> int:

@@ -1,10 +1,11 @@
 """Under Django, each call of a callback gets new database connections, and a caller keeps its own."""
 
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
+
+from support.fork_server import WITH_DJANGO, run_forked
+from support.server import environment
 
 pytest.importorskip("django")
 
@@ -12,7 +13,7 @@ PROGRAM = Path(__file__).parent / "programs" / "django_callbacks.py"
 
 
 def run(scenario, directory):
-    done = subprocess.run([sys.executable, PROGRAM, scenario], cwd=directory, capture_output=True, text=True)
+    done = run_forked(PROGRAM, scenario, cwd=directory, env=environment(), preload=WITH_DJANGO)
     assert done.returncode == 0, done.stderr
 
 

@@ -1,12 +1,9 @@
 """The locks that one Django transaction keeps leave room for the rest of the group."""
 
-import subprocess
-import sys
-
 import pytest
 
-from support.server import environment
-from support.waiting import LONG_WAIT
+from support.fork_server import WITH_DJANGO
+from support.server import run
 
 pytest.importorskip("django")
 
@@ -73,13 +70,4 @@ with here, ThreadPoolExecutor(1) as pool:
 
 
 def test_a_transaction_keeps_at_most_half_of_the_groups_limit(directory):
-    done = subprocess.run(
-        [sys.executable, "-c", PROGRAM],
-        cwd=directory,
-        env=environment(),
-        capture_output=True,
-        text=True,
-        timeout=LONG_WAIT,
-        check=False,
-    )
-    assert done.returncode == 0, done.stderr
+    run("-c", PROGRAM, directory=directory, forked=WITH_DJANGO)

@@ -6,6 +6,7 @@ import sys
 
 import pytest
 
+from support.fork_server import WITH_DJANGO, run_forked
 from support.pages import blocks, read
 from support.postgres_fixtures import postgres, postgres_template  # noqa: F401
 from support.server import environment
@@ -45,21 +46,17 @@ class Project:
     def configure(self, settings=""):
         (self.directory / "settings.py").write_text(SETTINGS + settings)
 
-    def python(self, *arguments, code=0, **variables):
+    def python(self, *arguments, code=0, forked=True, **variables):
         """Run Python in the project, check its exit code, and return its output."""
         # Python would miss an edit of the project that keeps a file's size and happens within the same second.
         for compiled in self.directory.rglob("*.pyc"):
             compiled.unlink()
         variables = environment(**{"DJANGO_SETTINGS_MODULE": "settings", **variables})
-        done = subprocess.run(
-            [sys.executable, *arguments],
-            cwd=self.directory,
-            env=variables,
-            capture_output=True,
-            text=True,
-            timeout=LONG_WAIT,
-            check=False,
-        )
+        options = {"cwd": self.directory, "env": variables, "timeout": LONG_WAIT}
+        if forked:
+            done = run_forked(*arguments, preload=WITH_DJANGO, **options)
+        else:
+            done = subprocess.run([sys.executable, *arguments], capture_output=True, text=True, check=False, **options)
         assert done.returncode == code, done.stdout + done.stderr
         return done.stdout + done.stderr
 
@@ -78,7 +75,7 @@ def project(directory):
 def test_setup_declares_the_jobs_and_starts_nothing(project):
     jobs = "from coord.contrib.django import here\nhere.schedule('a', 1)(lambda: None)\nprint('declared')"
     (project.directory / "shop/jobs.py").write_text(jobs)
-    assert project.script("print(threading.active_count())").split() == ["declared", "1"]
+    assert project.script("print(threading.active_count())", forked=False).split() == ["declared", "1"]
     assert not (project.directory / "coord-data").exists()
 
 
@@ -102,7 +99,8 @@ def test_commands_and_tests_are_recognized_under_any_name(project, argument, pro
     imports = "import django\nfrom django.core import management\nfrom django.test import runner\n"
     (project.directory / "shop/jobs.py").write_text(RECOGNIZED)
     (project.directory / "shop-manage").write_text(imports + program + RECOGNIZED)
-    found = [line for line in project.python("shop-manage", argument).splitlines() if line.startswith("found")]
+    printed = project.python("shop-manage", argument, forked=False)
+    found = [line for line in printed.splitlines() if line.startswith("found")]
     assert found == [f"found {during_setup}", f"found {afterwards}"]
 
 

@@ -8,6 +8,7 @@ from datetime import datetime
 import pytest
 
 from support.checkout import ROOT
+from support.fork_server import WITH_DJANGO
 from support.server import Server, run
 from support.server_options import UVICORN_OPTIONS
 from support.waiting import until
@@ -85,17 +86,18 @@ def test_django_under_gunicorn(django_app, flags):
     command += ["--bind", "unix:{socket}", "--workers", "3", *flags]
     with Server(django_app, *command) as server:
         until(lambda: runs(server), "the job runs")
-        assert "sessions/clear" in run("manage.py", "coord", "job", "ls", directory=django_app)
+        assert "sessions/clear" in run("manage.py", "coord", "job", "ls", directory=django_app, forked=WITH_DJANGO)
         check_each_due_time_runs_once(server, django_app / "coord-data", "Applying sessions.0001_initial")
 
 
 @pytest.mark.slow
 def test_the_tests_of_the_fastapi_example(fastapi_app):
-    printed = run("-m", "pytest", "-p", "no:cacheprovider", directory=fastapi_app, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
+    arguments = "-m", "pytest", "-p", "no:cacheprovider"
+    printed = run(*arguments, directory=fastapi_app, forked=False, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
     assert "2 passed" in printed
     assert not (fastapi_app / "data").exists()
 
 
 def test_the_tests_of_the_django_example(django_app):
-    assert "Found 2 test(s)" in run("manage.py", "test", directory=django_app)
+    assert "Found 2 test(s)" in run("manage.py", "test", directory=django_app, forked=False)
     assert not (django_app / "coord-data").exists()

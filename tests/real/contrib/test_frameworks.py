@@ -6,13 +6,15 @@ from pathlib import Path
 import pytest
 
 import coord
+from support.fork_server import WITH_DJANGO
 from support.server import Server, run
 
 
 @pytest.mark.slow
 def test_django(directory: Path) -> None:
     pytest.importorskip("django")
-    assert "no issues" in run("-m", "real.contrib.django_app", "check", DATA=str(directory / "data"))
+    printed = run("-m", "real.contrib.django_app", "check", forked=WITH_DJANGO, DATA=str(directory / "data"))
+    assert "no issues" in printed
     assert not (directory / "data").exists(), "a management command must not start the coordinator"
     with Server(
         directory, "gunicorn", "real.contrib.django_app", "--bind", "unix:{socket}", "--workers", "2"

@@ -8,7 +8,8 @@ from support.server import run
 
 def test_gevent(directory: Path) -> None:
     available("gevent")
-    assert run("-m", "gevent.monkey", "--module", "real.contrib.greenlets", str(directory / "d")).splitlines() == [
+    printed = run("-m", "gevent.monkey", "--module", "real.contrib.greenlets", str(directory / "d"), forked=False)
+    assert printed.splitlines() == [
         "while it started, others ran: True",
         "while it wrote, others ran: True",
         "a greenlet waits for a lock: True",
@@ -35,4 +36,5 @@ for start in (coord.Node(registry=None).start, lambda: coord.connect("tcp://127.
 
 def test_eventlet_is_refused() -> None:
     available("eventlet")
-    assert run("-W", "ignore", "-c", EVENTLET).count("eventlet has monkey-patched the threads of this process") == 2
+    printed = run("-W", "ignore", "-c", EVENTLET, forked=False)
+    assert printed.count("eventlet has monkey-patched the threads of this process") == 2

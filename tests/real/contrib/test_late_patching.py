@@ -25,7 +25,7 @@ with coord.open(data_dir=sys.argv[1], registry=None, timeout=60) as here:
 
 def test_a_member_runs_on_greenlets_if_its_helper_cannot_start(directory: Path) -> None:
     pytest.importorskip("gevent")
-    assert run("-c", _WITHOUT_HELPER, str(directory / "data")) == "1\n"
+    assert run("-c", _WITHOUT_HELPER, str(directory / "data"), forked=False) == "1\n"
 
 
 def test_no_module_keeps_the_unpatched_queue() -> None:

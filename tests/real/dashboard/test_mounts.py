@@ -18,6 +18,7 @@ from coord.contrib import dashboard
 from real.contrib.fixtures import directory  # noqa: F401
 from real.dashboard.viewer import Viewer, over_socket, patient_actions  # noqa: F401
 from support.checkout import ROOT
+from support.fork_server import WITH_DJANGO
 from support.node_group import STEADY
 from support.server import Server, run
 from support.server_options import UVICORN_OPTIONS
@@ -168,7 +169,7 @@ def test_the_django_example(directory, interface):  # noqa: F811
             urls.write_text(urls.read_text() + "last_run.login_required = False\n")
         else:  # a prefix with a trailing slash works too
             urls.write_text(urls.read_text().replace('path("coord",', 'path("coord/",'))
-    run("manage.py", "shell", "-c", USERS, directory=directory)
+    run("manage.py", "shell", "-c", USERS, directory=directory, forked=WITH_DJANGO)
     with Server(directory, *SERVERS[interface], cwd=directory) as server:
         server.get()
         with over_socket(server.socket) as client:
@@ -225,4 +226,4 @@ call_command("makemigrations", check=True)
 call_command("migrate", run_syncdb=True)
 call_command("dumpdata")
 """
-    assert "No migrations to apply" in run("-W", "error", "-c", program, directory=tmp_path)
+    assert "No migrations to apply" in run("-W", "error", "-c", program, directory=tmp_path, forked=False)

@@ -348,7 +348,7 @@ def _run_member(directory):
 
 
 def _run_worker(directory, scenario):
-    member = Program(Path(directory), ["-m", __spec__.name, "--member", directory], {})
+    member = Program(Path(directory), ["-m", __spec__.name, "--member", directory], {}, forked=False)
     member.read()
     meter = _Meter(Bytecodes(), member)
     here = _open(directory)
@@ -373,7 +373,7 @@ def _run_worker(directory, scenario):
 def measure(directory, scenario):
     """Return the counts by (call, "worker" or "member"). Each is a list with one `Counter` for each of `SIZES`."""
     rows = {}
-    worker = Program(directory, ["-m", __spec__.name, "--worker", directory, scenario], {})
+    worker = Program(directory, ["-m", __spec__.name, "--worker", directory, scenario], {}, forked=False)
     try:
         for call, *processes in map(json.loads, iter(worker.read, "")):
             for process, counts in zip(("worker", "member"), processes, strict=True):

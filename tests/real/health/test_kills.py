@@ -9,6 +9,9 @@ from coord._platform.clock import clock
 from support.releases import PREVIOUS, unpack
 from support.slow import slow_after
 
+# coord does not count the kills of a forked process.
+pytestmark = pytest.mark.usefixtures("new_interpreters")
+
 WARNING = "has restarted 3 times in 5"
 PRELUDE = """
 import multiprocessing, os, sys, threading

@@ -427,4 +427,4 @@ threading.excepthook = lambda details: None
 threading.Thread(target=work, daemon=True).start()
 entered.wait()
 """
-    assert server.run("-c", source) == "handler\nholders: 1\n"
+    assert server.run("-c", source, forked=False) == "handler\nholders: 1\n"

@@ -185,4 +185,4 @@ with coord.open(data_dir=sys.argv[1]) as here, (lock := here.lock("a", reentrant
 @pytest.mark.parametrize("mode", ["patched", "unpatched"])
 def test_each_greenlet_is_an_owner(directory, mode):
     available("gevent")
-    assert run("-c", GREENLETS, f"{directory}/d", mode).split() == ["True", "None", "True"]
+    assert run("-c", GREENLETS, f"{directory}/d", mode, forked=False).split() == ["True", "None", "True"]

@@ -158,7 +158,7 @@ for check in lambda: gevent.wait([event]), lambda: event.ready(), lambda: event.
     gevent.spawn(event.set).join()
     print(bool(check()), gevent.getcurrent() in seen)
 """
-    assert server.run("-c", source) == "True True\n" * 3
+    assert server.run("-c", source, forked=False) == "True True\n" * 3
 
 
 @pytest.mark.parametrize("returns", [True, False])

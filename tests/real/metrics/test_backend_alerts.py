@@ -34,7 +34,7 @@ class Gunicorn:
 
     def start(self):
         options = f"--workers={WORKERS}", "--preload", f"--bind={self._bind}"
-        self.stop = self._host.start("-m", "gunicorn", "real.metrics.shop:app", *options).terminate
+        self.stop = self._host.start("-m", "gunicorn", "real.metrics.shop:app", *options, forked=False).terminate
 
 
 class Deployment:

@@ -33,7 +33,7 @@ def address():
 @pytest.fixture
 def start(harness, address):
     def start(**variables):
-        worker = host.start(WORKER, **variables)
+        worker = host.start(WORKER, forked=False, **variables)
         worker.read()
         return worker
 

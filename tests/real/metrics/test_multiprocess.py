@@ -33,7 +33,7 @@ def test_the_aggregated_page_includes_a_node(harness, tmp_path: Path) -> None:
         samples = [sample for family in text_string_to_metric_families(text) for sample in family.samples]
         return {sample.name + sample.labels.get("le", ""): sample.value for sample in samples}
 
-    worker = harness.host("a").start(WORKER, PROMETHEUS_MULTIPROC_DIR=tmp_path)
+    worker = harness.host("a").start(WORKER, forked=False, PROMETHEUS_MULTIPROC_DIR=tmp_path)
     assert worker.read() == coord.__file__, "the worker imported another coord"
     assert worker.read() == "ready"
     until(lambda: page().get("coord_config_keys") == 1, "the key is on the page", interval=0.1)

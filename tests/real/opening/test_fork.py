@@ -1,30 +1,20 @@
 """A process forks while its member runs. The child raises ForkedError or attaches, and the parent is unaffected."""
 
 import json
-import os
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
 from real.opening.fork_rounds import ROUNDS
 from real.opening.forking import WAYS, expected
-from support.checkout import search_path
+from support.fork_server import run_forked
 
 #: The start methods whose children inherit the parent's coordinators.
 FORKING = ("os.fork", "fork")
 
 
 def run(program: str, *arguments: str) -> str:
-    done = subprocess.run(
-        [sys.executable, *program.split(), *arguments],
-        capture_output=True,
-        text=True,
-        env={**os.environ, "PYTHONPATH": search_path()},
-        timeout=300,
-        check=False,
-    )
+    done = run_forked(*program.split(), *arguments, timeout=300)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
 

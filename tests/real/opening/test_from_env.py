@@ -1,7 +1,6 @@
 """A handle from `from_env` in each deployment, and the `coord` command with the same variables."""
 
 import asyncio
-import os
 import queue
 import signal
 import subprocess
@@ -19,9 +18,10 @@ from coord._entry_points.environment import command_variables
 from coord._features.calls.caller import caller_of
 from coord.testing import in_memory
 from real.opening.fixtures import SECRET, start_member
-from support.checkout import ROOT, TESTS
+from support.checkout import search_path
 from support.command_line import STEADY, Process, environment, error_line, output, run
 from support.etcd_servers import Etcd
+from support.fork_server import run_forked
 from support.node_group import QUICK
 from support.ports import free_addresses, free_port
 from support.postgres_fixtures import postgres, postgres_template  # noqa: F401
@@ -36,15 +36,8 @@ def use(monkeypatch, directory):
 
 
 def run_program(scenario, directory, **variables):
-    done = subprocess.run(
-        [sys.executable, Path(__file__).with_name("from_env_program.py"), scenario],
-        env=environment(PYTHONPATH=os.pathsep.join(map(str, (ROOT, TESTS))), COORD_OPTIONS=STEADY, **variables),
-        cwd=directory,
-        capture_output=True,
-        text=True,
-        timeout=LONG_WAIT,
-        check=False,
-    )
+    variables = environment(PYTHONPATH=search_path(), COORD_OPTIONS=STEADY, **variables)
+    done = run_forked(Path(__file__).with_name("from_env_program.py"), scenario, env=variables, cwd=directory)
     assert done.returncode == 0, done.stderr
     return done
 

@@ -1,11 +1,8 @@
 """The messages, and the wait of the other workers, while the worker that runs a host's member is paused."""
 
-import os
 import re
 import signal
 import socket
-import subprocess
-import sys
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -23,6 +20,7 @@ from coord.cli.cluster import status
 from coord.cli.diagnostics.checks import MemberSetup, check_response
 from coord.transports import hangup
 from support.command_line import error_line
+from support.fork_server import ForkedProcess
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 
@@ -41,8 +39,7 @@ with coord.open(data_dir=sys.argv[1], options=options, registry=None, mode="thre
 @pytest.fixture
 def worker(directory):
     """The process that runs the member."""
-    command = [sys.executable, "-c", _WORKER, directory]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+    with ForkedProcess("-c", _WORKER, directory, stderr=None) as process:
         try:
             assert process.stdout.readline()
             yield process
@@ -52,8 +49,7 @@ def worker(directory):
 
 def pause(worker):
     """Pause the worker, and return the expected advice."""
-    worker.send_signal(signal.SIGSTOP)
-    os.waitpid(worker.pid, os.WUNTRACED)
+    worker.pause()
     assert is_paused(worker.pid)
     return f"is paused, so resume it with `kill -CONT {worker.pid}` or end it with `kill -KILL {worker.pid}`"
 
@@ -126,7 +122,7 @@ def test_only_a_verified_holder_is_called_paused(worker, directory):
     path = str(directory)
     condition = "runs the member, so resume or end that process if it is paused or hangs"
     assert holder.holder_advice(path) == f"process {worker.pid} {condition}"
-    with subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE) as other:
+    with ForkedProcess("-c", "input()") as other:
         try:
             pause(other)
             # The holder's PID in its own container belongs to an unrelated process here.

@@ -13,6 +13,8 @@ from support.ports import free_port
 from support.slow import slow_after
 from support.waiting import until
 
+pytestmark = pytest.mark.usefixtures("new_interpreters")
+
 PROGRAMS = Path(__file__).with_name("programs")
 #: An empty search path makes zoneinfo import the package tzdata, as on an image without a time zone database.
 WITHOUT_SYSTEM_ZONES = {"PYTHONTZPATH": ""}

@@ -92,7 +92,7 @@ def test_a_signal_during_a_fork(before):
         pytest.importorskip("gevent")
     # Without this import, the hook of thread pools would be the one that is interrupted.
     before += before and "; import concurrent.futures.thread"
-    assert run("-c", FORK.format(before=before)) == "free: True\n"
+    assert run("-c", FORK.format(before=before), forked=False) == "free: True\n"
 
 
 @pytest.mark.posix
@@ -250,7 +250,7 @@ def test_a_with_statement(create):
 @pytest.mark.posix
 def test_real_signals_leak_no_mutex():
     """A profile function only imitates the places at which Python runs signal handlers."""
-    assert run(str(PROGRAMS / "interrupted_mutexes.py")) == "0\n"
+    assert run(str(PROGRAMS / "interrupted_mutexes.py"), forked=False) == "0\n"
 
 
 @pytest.mark.parametrize("has_gevent", [False, True])
@@ -273,4 +273,4 @@ with condition, condition:
     threading.Thread(target=notify, daemon=True).start()
     print(condition.wait(60))
 """
-    assert run("-c", source) == "True\n"
+    assert run("-c", source, forked=False) == "True\n"

@@ -18,7 +18,7 @@ def test_the_parents_connection_survives_its_children(postgres, threads):
     postgres.ask(f"CREATE DATABASE {threads} OWNER app")
     url = f"postgres://app@127.0.0.1:{postgres.port}/{threads}?connect_timeout=300"
     program = str(Path(__file__).with_name("forking_program.py"))
-    assert run(program, threads, str(postgres.port), threads, COORD_ENDPOINTS=url) == "3\n"
+    assert run(program, threads, str(postgres.port), threads, forked=threads == "native", COORD_ENDPOINTS=url) == "3\n"
 
 
 def test_the_program_that_runs_on_every_deployment(url, group, tmp_path):

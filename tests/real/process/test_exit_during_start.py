@@ -41,5 +41,5 @@ loading.wait()
     ids=["from_env", "Node"],
 )
 def test_the_exit_reports_no_failure(tmp_path, create, call):
-    output = run("-c", PROGRAM.format(create=create, call=call), directory=tmp_path)
+    output = run("-c", PROGRAM.format(create=create, call=call), directory=tmp_path, forked=False)
     assert "Error" not in output and "unexpectedly" not in output, output

@@ -90,7 +90,7 @@ def observe(name: str, release: Path | None = None) -> Behaviour:
         warnings = harness.directory / "warnings"
         warnings.touch()
         started = time.monotonic()
-        program = harness.host("a").start(PROGRAMS[name], OBSERVED_WARNINGS=warnings, **variables)
+        program = harness.host("a").start(PROGRAMS[name], forked=False, OBSERVED_WARNINGS=warnings, **variables)
         exit_seconds = _time_exit(program, started)
         return Behaviour(
             exit_code=program.exit_code,

@@ -420,7 +420,7 @@ def test_the_fixture_for_many_processes(workdir: Path, examples: list[str]) -> N
     (workdir / "test_it.py").write_text("\n".join(tests))
     # Other plugins would only slow down the start of each of the three processes.
     arguments = ("-m", "pytest", "-p", "xdist.plugin", "-n", "2", "-p", "no:cacheprovider")
-    assert "8 passed" in run(*arguments, directory=workdir, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
+    assert "8 passed" in run(*arguments, directory=workdir, forked=False, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
     assert (workdir / "made").read_text() == "\n"
 
 

@@ -40,6 +40,9 @@ from support.server_options import UVICORN_OPTIONS
 from support.slow import slow, slow_after
 from support.waiting import until
 
+# Most of these programs are servers, which decide when their processes import coord.
+pytestmark = pytest.mark.usefixtures("new_interpreters")
+
 MIGRATIONS = {
     "fastapi": (MIGRATING_FASTAPI, LIFESPAN),
     "flask": (MIGRATING_FACTORY, "create_app()\nprint('started')\ninput()"),

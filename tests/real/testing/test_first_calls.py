@@ -17,4 +17,4 @@ from support.server import run
 )
 def test_every_call_can_be_the_first(tmp_path, form, url):
     variables = {"FORM": form, "COORD_ENDPOINTS": url.format(free_port()), "COORD_REAL_GROUP": "0"}
-    run("-m", "unittest", "real.testing.programs.first_calls", directory=tmp_path, **variables)
+    run("-m", "unittest", "real.testing.programs.first_calls", directory=tmp_path, forked=False, **variables)

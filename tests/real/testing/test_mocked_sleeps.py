@@ -45,11 +45,11 @@ assert ran and not mocked.called
 
 
 def test_coord_can_be_imported_and_used_under_the_mocks(tmp_path):
-    run("-c", IMPORT_UNDER_MOCKS, directory=tmp_path)
+    run("-c", IMPORT_UNDER_MOCKS, directory=tmp_path, forked=False)
 
 
 @pytest.mark.parametrize("library", PATCHES)
 @pytest.mark.parametrize("order", ["{patch}\n{load}", "{load}\n{patch}"], ids=["patched first", "imported first"])
 def test_a_sleep_lets_other_greenlets_run(library, order):
     pytest.importorskip(library)
-    run("-c", order.format(patch=PATCHES[library], load=IMPORT) + YIELDS)
+    run("-c", order.format(patch=PATCHES[library], load=IMPORT) + YIELDS, forked=False)

@@ -3,8 +3,6 @@
 import asyncio
 import json
 import sqlite3
-import subprocess
-import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
@@ -20,6 +18,8 @@ import coord.aio
 from real.transactions.in_doubt import Row, leave_in_doubt
 from support.command_line import error_line, output, parsed
 from support.databases import dsn
+from support.fork_server import WITH_DJANGO, run_forked
+from support.server import environment
 from support.waiting import MAX_WAIT, until
 from support.whole_map import all_keys
 
@@ -158,5 +158,6 @@ def test_django(database, key):
         settings = {"ENGINE": "django.db.backends.postgresql", "NAME": "one", "USER": "app"}
         settings |= {"HOST": "127.0.0.1", "PORT": database.place}
     script = Path(__file__).with_name("django_app.py")
-    subprocess.run([sys.executable, script, json.dumps([settings, database.mode, key])], check=True, timeout=MAX_WAIT)
+    done = run_forked(script, json.dumps([settings, database.mode, key]), env=environment(), preload=WITH_DJANGO)
+    assert done.returncode == 0, done.stderr
     assert (database.has(key), database.has(f"{key}-aborted")) == (True, False)

@@ -58,7 +58,7 @@ class Campaign:
         command = "-m", "coord.cli", "election", "transfer", term.work
 
         def is_transferred():  # the command fails until a second worker campaigns
-            program = host.start(*command)
+            program = host.start(*command, forked=False)
             program.wait(None)
             return program.exit_code == 0
 
@@ -111,7 +111,7 @@ class Campaign:
     # -- their steps
 
     def _start(self, host):
-        program = host.start("-m", worker.__name__, next(self._forms), *self._arguments)
+        program = host.start("-m", worker.__name__, next(self._forms), *self._arguments, forked=False)
         self._workers[program.pid] = host, program
 
     def _victim(self):

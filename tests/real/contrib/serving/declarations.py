@@ -12,6 +12,6 @@ def declare(here):
     return ran
 
 
-def script(directory, source, *arguments):
+def script(directory, source, *arguments, forked=True):
     (directory / "script.py").write_text(source)
-    return run("script.py", *arguments, directory=directory)
+    return run("script.py", *arguments, directory=directory, forked=forked)

@@ -13,6 +13,7 @@ import pytest
 
 from real.contrib.serving.events import events
 from support import databases
+from support.fork_server import WITH_DJANGO
 from support.server import environment, run
 from support.waiting import until
 
@@ -138,7 +139,7 @@ def prepare(name, rule, directory, stack, request):
             "POSTGRES_PORT": str(server.port),
         }
         if rule == "open" or name in (*ASYNC, "django-celery"):  # otherwise wsgi.py migrates
-            run("-m", "django", "migrate", DATA=str(directory / "data"), **variables)
+            run("-m", "django", "migrate", forked=WITH_DJANGO, DATA=str(directory / "data"), **variables)
         if name == "django-wsgi":
             variables["PRELOADS"] = "1"
         if name in ASYNC:

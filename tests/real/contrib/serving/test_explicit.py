@@ -134,7 +134,7 @@ import coord
 logging.basicConfig(stream=sys.stdout, level=logging.INFO)
 coord.from_env(data_dir="data").schedule("job", 1)(lambda: print("ran"))
 """
-    assert script(directory, source) == ""
+    assert script(directory, source, forked=False) == ""
     assert not (directory / "data").exists()
 
 

@@ -139,7 +139,7 @@ if not ctypes.PyDLL(None).fork():
     os._exit(0)
 os.wait()
 """
-    assert script(directory, source) == "hook\n"
+    assert script(directory, source, forked=False) == "hook\n"
 
 
 def test_only_a_running_reloader_makes_a_supervisor(directory):
@@ -186,7 +186,7 @@ def test_a_test_run_does_not_open_the_real_group(directory, runner):
     (directory / "shop.py").write_text(APPLICATION)
     (directory / "conftest.py").write_text("import shop")
     (directory / "test_shop.py").write_text(TEST)
-    run(*runner.split(), directory=directory)
+    run(*runner.split(), directory=directory, forked=False)
     assert not (directory / "real").exists()
 
 
@@ -230,4 +230,4 @@ logs.Log("coord").warning("last words")
 logs.flush(30)
 os._exit(0)
 """
-    assert "last words" in script(directory, source)
+    assert "last words" in script(directory, source, forked=False)

@@ -154,7 +154,7 @@ process = multiprocessing.get_context("fork").Process(target=child)
 process.start()
 process.join()
 """
-    assert script(directory, source, thread).split() == ["used"] * bool(thread) + ["stopped"]
+    assert script(directory, source, thread, forked=False).split() == ["used"] * bool(thread) + ["stopped"]
 
 
 def test_no_built_in_command_of_django_serves_except_runserver(monkeypatch):
@@ -194,7 +194,8 @@ def test_stop_gives_a_job_the_whole_timeout_and_reports_it(directory, caplog, vo
 def test_a_module_that_another_thread_is_importing_is_not_inspected(directory, names):
     """Another thread may run at any line of an import. Flask's debugger imports multiprocessing after coord's start."""
     pytest.importorskip(names.split()[-1])
-    assert run(str(PROGRAMS / "inspect_during_import.py"), *names.split(), directory=directory).strip() == names
+    printed = run(str(PROGRAMS / "inspect_during_import.py"), *names.split(), directory=directory, forked=False)
+    assert printed.strip() == names
 
 
 def test_any_error_in_a_framework_only_hides_the_role(monkeypatch):

@@ -113,9 +113,8 @@ class ScheduleDriver:
                 "SCHEDULING": json.dumps({**self._settings, "member": member}),
                 "DATA": host.data_dir,
             }
-            # Not forked, because a worker kills its process group when the driver ends.
             if self.kind in _SERVERS:
-                started.append(host.start("-m", *_SERVERS[self.kind], f"--workers={workers}", **settings))
+                started.append(host.start("-m", *_SERVERS[self.kind], f"--workers={workers}", forked=False, **settings))
             else:
                 started += [host.start("-m", "real.jobs.schedules.plain", **settings) for _ in range(workers)]
 

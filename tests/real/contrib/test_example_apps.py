@@ -98,6 +98,7 @@ def test_the_tests_of_the_fastapi_example(fastapi_app):
     assert not (fastapi_app / "data").exists()
 
 
+@pytest.mark.slow
 def test_the_tests_of_the_django_example(django_app):
     assert "Found 2 test(s)" in run("manage.py", "test", directory=django_app, forked=False)
     assert not (django_app / "coord-data").exists()

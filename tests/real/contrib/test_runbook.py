@@ -222,6 +222,7 @@ def test_a_lost_machine(site: Site, address: int) -> None:
     site.check_failover()
 
 
+@pytest.mark.slow
 def test_a_lost_majority(site: Site) -> None:
     start_with_data(site, *ALL)
     site.run(1, "coord get flags/charging --linearizable")

@@ -1,7 +1,7 @@
 """Every public call against every ordinary event. `calls.py` has the rows, and `table.py` the rules and exemptions.
 
-All rows meet the same event, in one worker for each form of the API. CI runs one machine. This command adds three hosts
-and PostgreSQL:
+All rows meet the same event, in one worker for each form of the API. CI runs each event on one machine, in
+one form. This command adds the other form, three hosts and PostgreSQL:
 
     pytest -m "" tests/real/events
 """
@@ -14,9 +14,10 @@ import pytest
 
 from real.events import api, table
 from real.events.scene import LONG, TTL
-from support.slow import slow, slow_after
+from support.slow import slow, slow_after, slow_except
 
-pytestmark = pytest.mark.parametrize("form", api.FORMS)
+sync_by_default = pytest.mark.parametrize("form", slow_except(["sync"], api.FORMS))
+async_by_default = pytest.mark.parametrize("form", slow_except(["async"], api.FORMS))
 
 WORKER = "real.events.worker"
 PRELOADED = "real.events.table"
@@ -72,6 +73,7 @@ class Column:
             pytest.fail("\n".join([table.EVENTS[self._event], *lines]))
 
 
+@sync_by_default
 @pytest.mark.parametrize("deployment", slow_after(1, WITH_MEMBERS))
 def test_the_owner_of_the_member_exits(harness, deployment, form):
     column = Column(harness, deployment, "exit", form)
@@ -88,6 +90,7 @@ def test_the_owner_of_the_member_exits(harness, deployment, form):
     column.check(worker)
 
 
+@async_by_default
 @pytest.mark.parametrize("deployment", slow_after(1, table.DEPLOYMENTS))
 def test_a_lone_process_is_killed_and_restarted(harness, deployment, form):
     options = RARE_HEARTBEATS if deployment == "one_machine" else OPTIONS
@@ -98,6 +101,7 @@ def test_a_lone_process_is_killed_and_restarted(harness, deployment, form):
     column.check(column.start_worker("succeed"))
 
 
+@async_by_default
 @pytest.mark.parametrize(
     ("deployment", "attempt", "timeout"),
     [("one_machine", 1, 3), *slow(*((deployment, 30, 33) for deployment in table.DEPLOYMENTS))],
@@ -110,6 +114,7 @@ def test_a_call_starts_the_coordinator_during_an_outage(harness, deployment, att
     column.check(column.start_worker("start_in_outage", attempt, timeout))
 
 
+@sync_by_default
 @pytest.mark.parametrize("deployment", slow_after(1, table.DEPLOYMENTS))
 def test_a_call_is_interrupted(harness, deployment, form):
     column = Column(harness, deployment, "interrupt", form)
@@ -117,6 +122,7 @@ def test_a_call_is_interrupted(harness, deployment, form):
     column.check(column.start_worker("be_interrupted"))
 
 
+@sync_by_default
 @pytest.mark.parametrize("deployment", slow_after(1, table.DEPLOYMENTS))
 def test_the_default_timeout_runs_out(harness, deployment, form):
     column = Column(harness, deployment, "default", form)
@@ -128,6 +134,7 @@ def test_the_default_timeout_runs_out(harness, deployment, form):
     column.check(worker)
 
 
+@async_by_default
 @pytest.mark.parametrize("deployment", slow_after(1, table.DEPLOYMENTS))
 def test_the_default_timeout_runs_out_in_a_healthy_group(harness, deployment, form):
     column = Column(harness, deployment, "default", form)

@@ -127,7 +127,7 @@ DRILL = {
         lambda hosts: hosts.kill("web-2", "web-3"), nothing, {"quorum: coord"}, None, "coord recover"
     ),
 }
-IN_CI = "dead host", "hung holder"
+IN_CI = ("hung holder",)
 HEALTHY = Event(nothing, nothing, set(), 1)
 
 

@@ -44,6 +44,7 @@ def left_behind(tmp_path: Path) -> list[str]:
     return found
 
 
+@pytest.mark.slow
 def test_a_quick_run_of_coord_alone(tmp_path: Path) -> None:
     files = [tmp_path / "figures.json", tmp_path / "figures.svg"]
     run = start(tmp_path, "--workloads", "put-16,paced", "--json", str(files[0]), "--svg", str(files[1]))
@@ -116,10 +117,9 @@ def test_the_script_is_timed(tmp_path: Path) -> None:
     assert left_behind(tmp_path) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL], ids=["interrupted", "killed"])
-@pytest.mark.parametrize(
-    "measuring", [False, pytest.param(True, marks=pytest.mark.slow)], ids=["while-it-starts", "while-it-measures"]
-)
+@pytest.mark.parametrize("measuring", [False, True], ids=["while-it-starts", "while-it-measures"])
 def test_child_processes_end_with_the_benchmark(tmp_path: Path, number: signal.Signals, measuring: bool) -> None:
     run = start(tmp_path, "--workloads", "put-1", "--seconds", "1", "--rounds", "1000")
     assert run.stderr is not None

@@ -3,6 +3,7 @@
 import pytest
 
 from support.server import run
+from support.slow import slow
 
 IMPORT_UNDER_MOCKS = """
 import asyncio, time
@@ -49,7 +50,9 @@ def test_coord_can_be_imported_and_used_under_the_mocks(tmp_path):
 
 
 @pytest.mark.parametrize("library", PATCHES)
-@pytest.mark.parametrize("order", ["{patch}\n{load}", "{load}\n{patch}"], ids=["patched first", "imported first"])
+@pytest.mark.parametrize(
+    "order", ["{patch}\n{load}", *slow("{load}\n{patch}")], ids=["patched first", "imported first"]
+)
 def test_a_sleep_lets_other_greenlets_run(library, order):
     pytest.importorskip(library)
     run("-c", order.format(patch=PATCHES[library], load=IMPORT) + YIELDS, forked=False)

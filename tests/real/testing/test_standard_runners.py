@@ -5,7 +5,6 @@ import os
 import pytest
 
 from real.testing.project import PLUGIN, PYTEST, SHOP
-from support.slow import slow_except
 
 EXAMPLES = '''
 def first():
@@ -36,7 +35,7 @@ AFTER = "from shop import here; here.config['after'] = True"
 
 
 @pytest.mark.parametrize("before", ["", BEFORE], ids=["a test imports coord", "used before"])
-@pytest.mark.parametrize("runner", slow_except(["main that exits", "own runner", "testmod"], RUNNERS))
+@pytest.mark.parametrize("runner", RUNNERS)
 def test_only_the_tests_use_the_temporary_group(run, real_keys, runner, before):
     free = "import os, sys; assert not sys.monitoring.get_tool(4) and '_COORD_TEST_RUN' not in os.environ"
     run("ci.py", ci=f"{before}\n{RUNNERS[runner]}\n{AFTER}\n{free}", **FILES)

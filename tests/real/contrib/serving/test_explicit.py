@@ -13,6 +13,7 @@ from coord._logs import logs
 from coord._process import frameworks
 from real.contrib.serving.declarations import declare, script
 from support.server import run
+from support.slow import slow
 from support.waiting import MAX_WAIT, until
 
 PROGRAMS = Path(__file__).with_name("programs")
@@ -86,7 +87,7 @@ def test_the_argument_overrides_start(directory, monkeypatch, caplog):
     assert not ran
 
 
-@pytest.mark.parametrize("kind", ["fork", "pool"])
+@pytest.mark.parametrize("kind", [*slow("fork"), "pool"])
 def test_a_forked_child_or_pool_worker_reports_its_work_instead_of_serving_it(directory, kind):
     assert run(str(PROGRAMS / "unserved_child.py"), kind, directory=directory).split() == ["waited", "True"]
 

@@ -13,6 +13,7 @@ from coord._process import frameworks, gunicorn, uwsgi
 from coord.contrib import _wsgi_start, wsgi
 from real.contrib.serving.declarations import declare, script
 from support.server import Server, run
+from support.slow import slow
 from support.waiting import until
 
 
@@ -181,7 +182,7 @@ if __name__ == "__main__":
 """
 
 
-@pytest.mark.parametrize("runner", ["-m pytest", "-m unittest", "test_shop.py"])
+@pytest.mark.parametrize("runner", [*slow("-m pytest"), "-m unittest", *slow("test_shop.py")])
 def test_a_test_run_does_not_open_the_real_group(directory, runner):
     (directory / "shop.py").write_text(APPLICATION)
     (directory / "conftest.py").write_text("import shop")
@@ -205,7 +206,7 @@ monkey.patch_all()
 """
 
 
-@pytest.mark.parametrize("first_line", ["", "import gevent"])
+@pytest.mark.parametrize("first_line", ["", *slow("import gevent")])
 def test_gevent_may_patch_after_the_plugin(directory, first_line):
     for name in ("flask", "gevent", "gunicorn"):
         pytest.importorskip(name)

@@ -15,6 +15,7 @@ from coord._lifecycle import serving
 from coord._process import frameworks, gunicorn
 from real.contrib.serving.declarations import declare, script
 from support.server import run
+from support.slow import slow
 from support.waiting import until
 
 PROGRAMS = Path(__file__).with_name("programs")
@@ -137,7 +138,7 @@ with multiprocessing.get_context("fork").Pool(1) as pool:
     assert "True" in output.split()
 
 
-@pytest.mark.parametrize("thread", ["", "thread"])
+@pytest.mark.parametrize("thread", [*slow(""), "thread"])
 def test_a_forked_child_finishes_its_work_after_its_own_threads(directory, thread):
     source = """
 import multiprocessing, sys, threading, time

@@ -62,7 +62,9 @@ SETUPS = {
         "waitress --unix-socket {socket} real.contrib.serving.web:wsgi", 0, default=NEITHER, rules=PLUGIN
     ),
     "coord-worker": Setup("coord worker real.contrib.serving.application:here", 0, default=NEITHER),
-    "granian": Setup("granian real.contrib.serving.web:wsgi --interface wsgi --workers 2 --uds {socket}", 2),
+    "granian": Setup(
+        "granian real.contrib.serving.web:wsgi --interface wsgi --workers 2 --uds {socket}", 2, default=NEITHER
+    ),
     "uwsgi": Setup(f"{UWSGI} --module real.contrib.serving.web:wsgi", 2),
     "uwsgi-chain-reload": Setup(
         f"{UWSGI_RECOMMENDED} --module real.contrib.serving.web:wsgi", 2, default=NEITHER, rules=PLUGIN
@@ -75,7 +77,7 @@ SETUPS = {
     "flask-gunicorn-preload": Setup(
         f"{GUNICORN} real.contrib.serving.flask_app:app --workers 2 {PRELOAD}", 2, default=NEITHER
     ),
-    "flask-reloader": Setup("flask --app real.contrib.serving.flask_app run --debug --port {port}", 1),
+    "flask-reloader": Setup("flask --app real.contrib.serving.flask_app run --debug --port {port}", 1, default=NEITHER),
     "celery": Setup(f"celery --app real.contrib.serving.tasks {CELERY}", 0, tasks=2),
     "rq": Setup(
         "rq.cli worker -c real.contrib.serving.worker --url unix://{directory}/redis", 0, tasks=1, default=NEITHER
@@ -95,7 +97,7 @@ SETUPS = {
         f"{UWSGI} --module real.contrib.serving.project.wsgi --py-call-uwsgi-fork-hooks", 2, default=NEITHER
     ),
     "django-uwsgi-file": Setup(f"{UWSGI} --wsgi-file '{WSGI_FILE}' --lazy-apps", 2, default=NEITHER, rules=PLUGIN),
-    "django-reloader": Setup("real.contrib.serving.project.manage runserver 127.0.0.1:{port}", 1, default=NEITHER),
+    "django-reloader": Setup("real.contrib.serving.project.manage runserver 127.0.0.1:{port}", 1),
     "django-celery": Setup(
         f"celery --app real.contrib.serving.project.celery {CELERY}", 0, tasks=2, default=NEITHER, rules=PLUGIN
     ),
@@ -103,13 +105,10 @@ SETUPS = {
     "pool-spawn": Setup("real.contrib.serving.pool spawn", 0, tasks=2, default=NEITHER),
     "pool-forkserver": Setup("real.contrib.serving.pool forkserver", 0, tasks=2, default=NEITHER),
 }
-#: These setups start and stop the frameworks that test_start_and_stop.py does not cover.
-ALWAYS_OPEN = ("celery", "rq", "dramatiq", "django-reloader")
 
 
 def marks(name, rule):
-    is_default = rule in SETUPS[name].default or (rule == "open" and name in ALWAYS_OPEN)
-    return () if is_default else pytest.mark.slow
+    return () if rule in SETUPS[name].default else pytest.mark.slow
 
 
 ROWS = [pytest.param(name, rule, marks=marks(name, rule)) for name, setup in SETUPS.items() for rule in setup.rules]

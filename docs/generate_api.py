@@ -146,13 +146,14 @@ CONSTRUCTED = {"coord.Node", "coord.Client", "coord.Keys", "coord.FenceGuard", "
 SUMMARY_ONLY = {"coord.Options", "coord.contrib.celery.LeaderScheduler"}
 #: These members have no underscore only because other packages of coord use them.
 INTERNAL = {
-    "coord.Keys": "from_row refresh rights to_row",
+    "coord.Keys": "admits from_row may_speak_as of_member refresh rights to_row",
     "coord.Watch": "abort begin_at begin_with conflates drains end first_revision has_callback is_over notify_again "
     "put take when_over would_miss",
 }
 #: These inherited methods only raise an error, as the docstring of their class explains.
 REFUSED = {
-    "coord.aio.ThreePhaseTransaction": "put delete require require_empty require_exists require_revision require_value"
+    "coord.Leadership": "downgrade",
+    "coord.aio.ThreePhaseTransaction": "put delete require require_empty require_exists require_revision require_value",
 }
 #: The end of a signature, by its return type. These private types exist for type checkers.
 DECORATOR_TYPES = {

@@ -90,7 +90,8 @@ class _LeadershipState(HoldState):
 class Leadership(Hold):
     """One leadership term. It ends immediately and permanently when its session's lease expires.
 
-    `held()` returns False from that moment, even if other threads hang.
+    `held()` returns False from that moment, even if other threads hang. A term cannot be shared, so `downgrade`
+    raises TypeError.
 
     The `stopping` event is set when the leader's work must stop, because leadership was lost or is being
     transferred, or the candidate resigned or was closed. Unless it was lost, leadership is held until the work has

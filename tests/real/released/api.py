@@ -6,7 +6,6 @@ installed with the extra "test".
 """
 
 import argparse
-import inspect
 import io
 import json
 import logging
@@ -34,19 +33,17 @@ import coord.contrib.flask
 import coord.metrics.http
 import coord.testing.plugin
 from real.released.comparison import broken
+from real.released.manual import PACKAGES, read_manual
+from real.released.python_names import describe_module
 from support.checkout import ROOT
 from support.command_line import environment, run
 from support.waiting import LONG_WAIT, MAX_WAIT
 
 RECORD = Path(__file__).resolve().parent / "stored/api.json"
-#: The recorded names that have been removed since. Each needs an upgrade step in the changelog.
-REMOVED = [
-    f"{module}.Health.{name}"
-    for module in ("coord", "coord.aio", "coord.metrics.http")
-    for name in ("alive", "ready", "leads")
+#: The accepted differences from the record. Each needs an upgrade step in the changelog.
+BREAKS = [
+    f"{module}.Health.{name} is gone" for module in ("coord", "coord.aio") for name in ("alive", "ready", "leads")
 ]
-#: The reference shows each public name of these packages with its package.
-PACKAGES = ["coord", "coord.aio", "coord.testing"]
 MODULES = [
     *PACKAGES,
     "coord.contrib.celery",
@@ -113,55 +110,7 @@ ACTIONS = [
     {"action": "run", "name": "set", "item": "item"},
     {"action": "cancel", "name": "set", "item": "item", "run": "ended"},
 ]
-#: The special methods that programs use.
-SPECIAL = re.compile("__(init|a?enter|call|(get|set|del)item|a?iter|a?next|len|contains|iadd|isub)__")
 OPTIONS = coord.Options(session_ttl=MAX_WAIT, default_timeout=MAX_WAIT)
-
-
-def parameters(function):
-    """Return the name and kind of each public parameter, and whether it has a default."""
-    try:
-        found = inspect.signature(function).parameters
-    except TypeError, ValueError:
-        return None
-    return [
-        [name, parameter.kind.name, parameter.default is not parameter.empty]
-        for name, parameter in found.items()
-        if name not in ("self", "cls") and not name.startswith("_")
-    ]
-
-
-def describe_class(cls):
-    members = {}
-    for name in dir(cls):
-        value = inspect.getattr_static(cls, name)
-        if isinstance(value, (staticmethod, classmethod)):
-            value = getattr(cls, name)
-        is_public = not name.startswith("_") and name != "do_not_call_in_templates"
-        if is_public or (SPECIAL.fullmatch(name) and callable(value)):
-            members[name] = parameters(value) if callable(value) else "value"
-    return dict.fromkeys(getattr(cls, "__dataclass_fields__", ()), "value") | members
-
-
-def describe_module(path):
-    module = import_module(path)
-
-    def is_public(name, value):
-        return not name.startswith("_") and getattr(value, "__module__", None) == module.__name__
-
-    listed = PARTS.get(path) or getattr(module, "__all__", None)
-    found = {}
-    for name in listed or [name for name, value in vars(module).items() if is_public(name, value)]:
-        if not hasattr(module, name):
-            continue
-        value = getattr(module, name)
-        if inspect.isclass(value):
-            found[name] = {"class": describe_class(value)}
-        elif callable(value):
-            found[name] = {"function": parameters(value)}
-        else:
-            found[name] = {"value": type(value).__name__}
-    return found
 
 
 def commands(*words):
@@ -281,11 +230,12 @@ def django_names(directory):
         ]
 
 
-def other_names():
+def other_names(manual):
     """Return the names that no module or class lists, by kind."""
 
     def attributes(instance):
-        return [name for name in dir(instance) if not name.startswith("_") and not hasattr(type(instance), name)]
+        names = [name for name in dir(instance) if not name.startswith("_") and not hasattr(type(instance), name)]
+        return [name for name in names if not manual or manual.shows_attribute(name)]
 
     distribution = metadata.distribution("coord")
     registry = prometheus_client.CollectorRegistry()
@@ -306,40 +256,18 @@ def other_names():
     return found
 
 
-def describe():
+def describe(manual=None):
+    """Describe the API. With a `manual`, omit the Python names that it does not show."""
     logging.disable(logging.WARNING)
-    names = other_names()  # first, because it configures Django
-    modules = {name: describe_module(name) for name in [*MODULES, *PARTS]}
+    names = other_names(manual)  # first, because it configures Django
+    modules = {name: describe_module(import_module(name), PARTS.get(name), manual) for name in [*MODULES, *PARTS]}
     return {"modules": modules, "commands": commands(), "names": names}
 
 
-def documented(modules):
-    """Return only the names of the modules, and the attributes of their classes, that occur in the manual."""
-    pages = [page for page in (ROOT / "docs").rglob("*.md") if page.parent.name != "internals"]
-    manual = "\n".join(page.read_text("utf-8") for page in [ROOT / "README.md", *pages])
-    words = set(re.findall(r"\w+", manual))
-
-    def is_shown(module, name):
-        return re.search(rf"{re.escape(module)}\.{name}\b", manual) if module in PACKAGES else name in words
-
-    def shown_parts(value):
-        if "class" not in value:
-            return value
-        return {
-            "class": {name: one for name, one in value["class"].items() if name in words or SPECIAL.fullmatch(name)}
-        }
-
-    return {
-        module: {name: shown_parts(value) for name, value in values.items() if is_shown(module, name)}
-        for module, values in modules.items()
-    }
-
-
 def check():
-    """Exit with a line for each incompatible change that is not listed in `REMOVED`, and for each stale entry there."""
-    changes = set(broken(json.loads(RECORD.read_bytes()), describe()))
-    accepted = {f"{name} is gone" for name in REMOVED}
-    problems = [*sorted(changes - accepted), *(f"REMOVED wrongly says that {line}" for line in accepted - changes)]
+    """Exit with a line for each incompatible change that is not listed in `BREAKS`, and for each stale entry there."""
+    changes, accepted = set(broken(json.loads(RECORD.read_bytes()), describe())), set(BREAKS)
+    problems = [*sorted(changes - accepted), *(f"BREAKS wrongly says that {line}" for line in accepted - changes)]
     if problems:
         sys.exit("\n".join(problems))
 
@@ -348,8 +276,7 @@ def main():
     parser = argparse.ArgumentParser(prog="python tests record-api", description=__doc__)
     parser.add_argument("commit", help="the hash of the release's commit, which must be checked out")
     commit = parser.parse_args().commit
-    record = describe()
-    record |= {"modules": documented(record["modules"]), "commit": commit}
+    record = describe(read_manual(ROOT)) | {"commit": commit}
     RECORD.write_text(json.dumps(record, separators=(",", ":"), sort_keys=True), "utf-8")
     print(f"Recorded the API of {commit} in {RECORD}.")
 

@@ -14,6 +14,7 @@ from coord._consensus.wire.client_messages import Submit
 from coord._features.calls import inline_caller
 from coord._features.locks.hold_state import state_of
 from real.client.inline import assert_nothing_is_left, engine, inline_client
+from real.conformance.holds import in_thread
 from support.waiting import MAX_WAIT, until
 
 TASKS = 8
@@ -117,6 +118,21 @@ def test_tasks_that_are_cancelled_in_a_burst_leak_no_lock(three, client, resume)
         asyncio.get_running_loop().call_soon(resume.set)
 
     assert {type(result) for result in grant_together(three, client, body)} == {asyncio.CancelledError}
+
+
+def test_each_task_of_a_burst_is_woken_on_its_own_event_loop(three, client):
+    here, writer = coord.aio.Coordinator(client), three.leader().lock("l")
+
+    async def read():
+        async with here.lock("l", shared=True, timeout=2 * MAX_WAIT) as hold:
+            return hold.held()
+
+    writer.acquire()
+    # In debug mode, an event loop rejects a wakeup from another thread, so no timer can hide the fault.
+    readers = [in_thread(lambda: asyncio.run(read(), debug=True)) for _ in range(2)]
+    until(lambda: len(engine(client).machine.locks._waiting) == 2 and engine(client).is_settled, "both requests")
+    writer.release()
+    assert all(reader.result(MAX_WAIT) for reader in readers)
 
 
 def test_blocks_share_one_timer_and_leave_no_garbage(client, monkeypatch):

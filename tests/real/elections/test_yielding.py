@@ -155,6 +155,24 @@ def test_every_cancellation_is_withdrawn_before_the_cleanup(node):
     assert steps == ["start", 0]
 
 
+def test_the_end_of_the_event_loop_fails_a_function_that_has_yielded(node, caplog):
+    steps = []
+
+    async def lead(leadership):
+        steps.append(leadership)
+        yield
+        steps.append("stop")
+
+    async def main(here):
+        declare(here, "election", lead)
+        await asyncio.to_thread(until, lambda: steps)
+
+    run(node, main)
+    assert steps[1] == "stop"
+    assert steps[0].lost.wait(MAX_WAIT), "the process still leads, and does no work"
+    until(lambda: "its event loop ended" in caplog.text, "the failure")
+
+
 def test_the_wrappers_surround_an_async_generator_in_its_task(node):
     tasks = []
 

@@ -69,6 +69,11 @@ def test_sync_and_async_blocks_of_one_task_enclose_each_other(here):
     asyncio.run(main())
 
 
+def test_a_shared_block_inside_an_exclusive_block_raises(alone):
+    with alone.lock("a"), pytest.raises(coord.AlreadyHeld), alone.lock("a", shared=True, timeout=1):
+        pytest.fail("the block ran")
+
+
 def nested_error(here, form, is_async, **options):
     """Return the error of a block inside a block of the same lock."""
     coordinator = here if is_async else here.sync

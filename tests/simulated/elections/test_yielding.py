@@ -1,5 +1,6 @@
 """Leader and shard functions that yield or return early, and handles that act for their process, in virtual time."""
 
+from contextvars import ContextVar
 from functools import partial
 
 import pytest
@@ -74,6 +75,21 @@ def test_the_cleanup_ends_before_the_successor_starts(group, caplog, kind, end):
     group.wait_until(lambda: len(steps) == 3, timeout=60)
     assert steps == ["start a", "stop a", "start b"]
     assert "returned while it leads" not in logged(caplog)
+
+
+def test_the_cleanup_runs_in_the_context_of_the_start(group):
+    tenant, seen = ContextVar("tenant", default=None), []
+
+    @group["a"].on_leader
+    def lead():
+        with tenant.set("acme"):
+            yield
+            seen.append(tenant.get())
+        seen.append(tenant.get())
+
+    group.run(5)
+    assert group["a"].election("leader").resign()
+    assert seen == ["acme", None]
 
 
 def test_a_function_that_yields_is_transferred(group):

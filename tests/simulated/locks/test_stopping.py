@@ -225,3 +225,16 @@ def test_a_check_names_a_missed_heartbeat_before_the_session_expires(group):
     group.wait_until(lambda: not hold.held())
     with pytest.raises(coord.LockLost, match="is not held: the health check failed"):
         hold.check()
+
+
+def test_several_locks_are_acquired_again_if_one_must_stop_before_the_block(group):
+    node, other = group.followers()
+    busy, first = other.lock("b").acquire(), []
+    group.after(1, lambda: first.extend(other.lock("a").describe().holders))
+    # The outage sets `stopping`, but the sessions survive it, so lock "a" is held again when "b" is granted.
+    group.after(2, group.partition, *group.names)
+    group.after(22, group.heal)
+    group.after(40, busy.release)
+    with node.locks("a", "b") as holds:
+        assert not holds["a"].stopping.is_set()
+        assert holds["a"].token > first[0].token

@@ -1,6 +1,7 @@
 """Runs each test of this directory on every entry point of `entry_points.py`.
 
-The default run uses one entry point from each row of `_KINDS`. The other combinations are marked `slow`.
+By default, a test runs on three kinds of entry point, and every file on all of them, as `default_cases.py` explains.
+The other combinations are marked `slow`.
 
 Markers:
 
@@ -31,21 +32,10 @@ import coord
 import coord.aio
 from real.conformance import deployment as deployments
 from real.conformance.blocking import EventLoop
+from real.conformance.default_cases import KINDS, surplus
 from real.conformance.entry_points import ENTRY_POINTS, UNSUPPORTED
 from real.conformance.forking import Fork
 from support.waiting import MAX_WAIT, until
-
-#: The kinds of coordinator that have an implementation of their own. By default, a test runs on the first entry point
-#: in each row that its markers allow. A test with the fixture `fork` runs on the next one, which forks.
-_KINDS = (
-    ("from_env",),
-    ("single", "node"),
-    ("worker", "fork", "open", "connect", "cache", "helper", "process"),
-    ("etcd",),
-    ("postgres", "postgres-fork", "pgbouncer"),
-    ("aio-open", "aio-node", "aio-etcd", "aio-postgres"),
-)
-assert sorted(itertools.chain(*_KINDS)) == sorted(entry.name for entry in ENTRY_POINTS)
 
 _PASSED = pytest.StashKey[bool]()
 _numbers = itertools.count()
@@ -77,7 +67,7 @@ def pytest_generate_tests(metafunc):
             default.discard("worker")
         if "postgres-fork" in default:
             default.discard("postgres")
-        default = {next((name for name in names if name in default), None) for names in _KINDS}
+        default = {next((name for name in names if name in default), None) for names in KINDS}
     cases = [(entry, f"on={entry.name}", _marks(entry, entry.name not in default)) for entry in entries]
     if "size" not in metafunc.fixturenames:
         metafunc.parametrize("entry", [pytest.param(entry, id=label, marks=marks) for entry, label, marks in cases])
@@ -105,12 +95,26 @@ def _tenth(count):
     return count // 10
 
 
+def _entry_of(item):
+    return getattr(item, "callspec", None) and item.callspec.params.get("entry")
+
+
+@pytest.hookimpl(tryfirst=True)  # before `-m` deselects the slow tests
 def pytest_collection_modifyitems(items):
-    """Order the suite by entry point, so that each group is started once."""
+    """Mark the surplus cases as slow, and order the suite by entry point, so that each group is started once."""
     places = [place for place, item in enumerate(items) if item.path.parent == Path(__file__).parent]
+    cases = {
+        item: (item.path.name, item.originalname, entry.name)
+        for item in map(items.__getitem__, places)
+        if (entry := _entry_of(item)) and not (item.get_closest_marker("slow") or item.get_closest_marker("smoke"))
+    }
+    slow_cases = surplus(set(cases.values()))
+    for item, case in cases.items():
+        if case in slow_cases:
+            item.add_marker(pytest.mark.slow)
 
     def rank(item):
-        entry = getattr(item, "callspec", None) and item.callspec.params.get("entry")
+        entry = _entry_of(item)
         return ENTRY_POINTS.index(entry) if entry else -1
 
     for place, item in zip(places, sorted((items[place] for place in places), key=rank), strict=True):

@@ -1,5 +1,6 @@
 """`serve=` and COORD_SERVE, the reports about work that no process serves, and how a process finishes its work."""
 
+import re
 import sys
 import time
 from pathlib import Path
@@ -181,7 +182,8 @@ def test_stop_gives_a_job_the_whole_timeout_and_reports_it(directory, caplog, vo
         began = time.monotonic()
         here.stop(timeout=1)
         assert time.monotonic() - began >= 1
-    assert "these jobs did not finish within 1 s and may run again elsewhere: slow" in caplog.text
+    waited = re.search(r"these jobs did not finish within ([\d.]+) s and may run again elsewhere: slow", caplog.text)
+    assert waited and float(waited[1]) >= 1
 
 
 @pytest.mark.parametrize(

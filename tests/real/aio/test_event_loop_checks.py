@@ -16,10 +16,13 @@ class Checks:
     """A monitor whose timers the test runs."""
 
     def __init__(self, node, leadership, event_loop):
-        self.event_loop, self.leadership, self.timers = event_loop, leadership, []
-        loop = Mock(later=lambda seconds, function: self.timers.append(function))
-        self.reports = loop.executor.return_value.run
-        blocked_loops._add(caller_of(node), loop, event_loop, leadership)
+        self.node, self.event_loop, self.leadership, self.timers = node, event_loop, leadership, []
+        self._loop = Mock(later=lambda seconds, function: self.timers.append(function))
+        self.reports = self._loop.executor.return_value.run
+        self.add(leadership)
+
+    def add(self, leadership):
+        blocked_loops._add(caller_of(self.node), self._loop, self.event_loop, leadership)
 
     def run(self, count):
         for _ in range(count):
@@ -55,3 +58,13 @@ def test_the_checks_end(checks, end):
     checks.event_loop.close() if end == "event loop" else checks.leadership.release()
     checks.run(1)
     assert not checks.timers and checks.reports.call_count == 0
+
+
+def test_the_checks_start_again_with_the_next_term(checks):
+    checks.leadership.release()
+    checks.run(1)
+    with checks.node.election("invoices").lead() as leadership:
+        checks.add(leadership)
+        assert checks.timers
+        checks.run(6)
+    assert checks.reports.call_count == 1

@@ -233,6 +233,22 @@ def test_a_wait_is_checked_without_a_notification():
     assert ended.wait(MAX_WAIT)
 
 
+def test_a_long_wait_does_not_postpone_the_checks_of_another_strand():
+    shared, is_waiting, ended = SharedThread("polling"), threading.Event(), threading.Event()
+    long = Wait(lambda: is_waiting.set() or ended.is_set())
+
+    def polls():
+        yield Wait(is_waiting.is_set, 0.001)
+        ended.set()
+        long.notify()
+
+    def waits():
+        yield long
+
+    assert shared.start(polls()) and shared.start(waits())
+    assert ended.wait(MAX_WAIT)
+
+
 def test_stop_iteration_from_a_regular_function_is_recorded_as_it_is():
     async def main():
         async with one() as here:

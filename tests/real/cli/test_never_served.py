@@ -59,6 +59,14 @@ def test_a_schedule_that_another_process_serves_is_not_reported(path):
             assert until(lambda: [names for _, names in worker.config.items(UNSERVED)]) == [["forgotten"]]
 
 
+def test_an_unserved_leader_function_is_not_listed_as_a_job(path):
+    with process(path, serve=False) as here:
+        here.on_leader(lambda leadership: (yield))
+        here.schedule("report", YEARLY)(lambda: None)
+        until(lambda: "report" in states(path), "the job")
+        assert states(path) == {"report": "unserved"}
+
+
 def test_a_script_or_a_starting_worker_is_not_reported(path, monkeypatch):
     monkeypatch.setattr(serving, "UNSERVED_SECONDS", 3600.0)
     with process(path, "report", serve=False) as here:

@@ -253,6 +253,15 @@ def test_a_full_quota_deletes_no_key_that_only_looks_old(start, cause):
     assert path in config
 
 
+def test_a_full_quota_keeps_a_key_for_as_long_as_its_retry_delay(start):
+    site = start(max_keys=32)
+    call(site, "invoice", "k", retry=10 * DAY)
+    wait(site, 3 * DAY)
+    with pytest.raises(coord.QuotaExceeded):
+        call(site, "new", range(32))
+    assert call(site, "invoice", "k", retry=10 * DAY) == {"done"}
+
+
 def test_a_value_that_is_too_large_deletes_nothing(start):
     site = start(max_value_bytes=1000)
     call(site, "invoice", "k")

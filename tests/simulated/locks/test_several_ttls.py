@@ -40,6 +40,13 @@ def test_the_block_gets_the_whole_ttl_and_no_more(group, wait):
     assert all(other.lock(name).acquire(timeout=3 * TTL) for name in "abc")
 
 
+def test_a_short_wait_for_a_lock_in_the_middle_restarts_the_ttls(group):
+    node, other = group.followers()
+    group.after(0.2 * TTL, other.lock("b").acquire().release)
+    with node.locks("a", "b", "c", ttl=TTL) as holds:
+        assert holds["a"].remaining() > 0.9 * TTL
+
+
 def test_a_caller_that_hangs_before_the_block_loses_its_locks(group):
     node, other = group.followers()
     busy, taken = other.lock("b").acquire(), []

@@ -222,6 +222,18 @@ def test_work_that_outlives_its_leadership_is_one_failure_and_a_problem_until_it
     assert states(other) == [False]
 
 
+def test_a_function_that_has_returned_before_a_loss_is_one_failure(group):
+    terms = []
+    group["a"].on_leader(terms.append)
+    group.wait_until(lambda: terms)
+    group["b"].election("leader").volunteer()
+    group.partition(["a"])
+    group.run(30)
+    group.heal()
+    group.run(60)
+    assert [(row["failing"], row["failures"]) for row in rows(group["b"])] == [(True, 1)]
+
+
 @pytest.mark.parametrize(("on_revoked", "warnings"), [(False, 1), (True, 0)])
 def test_a_loop_that_returns_early_is_logged_once(group, caplog, monkeypatch, on_revoked, warnings):
     monkeypatch.setattr(logs, "REPEAT_SECONDS", 0)

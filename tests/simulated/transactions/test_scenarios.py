@@ -81,6 +81,14 @@ def test_a_lock_passes_on_after_the_last_branch(group, kind):
     assert lock.acquire(blocking=False)
 
 
+def test_a_call_skips_a_lock_that_waits_for_the_last_branch(group):
+    tx, _ = begin(group["a"], False, "before tpc_commit")
+    with group["a"].lock("job") as hold:
+        tx.require(hold)
+        tx.commit()
+    assert group["b"].locked("job", on_busy="skip")(lambda: "ran")() is None
+
+
 def test_an_intent_holds_what_it_writes_and_compares(group):
     config = group["c"].config
     config["read"] = 0

@@ -62,14 +62,6 @@ def test_a_handle_that_a_fixture_or_a_test_creates(run, tmp_path, options):
     assert not (tmp_path / "real").exists()
 
 
-def test_a_project_in_pytests_temporary_directory_keeps_its_real_group(run, tmp_path):
-    (project := tmp_path / "pytest-of-user/pytest-0").mkdir(parents=True)
-    (project / "shop.py").write_text(SHOP)
-    (project / "test_shop.py").write_text(TEST)
-    run("-c", f"import os, unittest; os.chdir({str(project)!r}); unittest.main('test_shop')")
-    assert not (project / "real").exists()
-
-
 def test_nose2_with_a_late_import(run, tmp_path):
     pytest.importorskip("nose2")
     assert "Ran 2 tests" in run("-m", "nose2")

@@ -97,6 +97,7 @@ def test_the_work_runs_between_startup_and_shutdown(directory, name):
         assert [text for text in (NO_LIFESPAN, NO_SIGTERM) if text in server.log()] in ([], [row.warning])
 
 
+@pytest.mark.slow
 def test_daphne_waits_for_a_hook_whose_code_the_signal_has_interrupted(directory):
     command = shlex.split(ROWS["daphne"].command)
     with Server(directory, *command, variables={"SIGTERM_IN_HOOK": "1"}) as server:

@@ -10,7 +10,7 @@ import pytest
 
 import coord
 from support.server import Server
-from support.slow import slow_after, slow_except
+from support.slow import slow, slow_after, slow_except
 from support.waiting import MAX_WAIT, until
 
 PRELUDE = """
@@ -68,7 +68,7 @@ async def create():
         assert "<finished>" in server.log()
 
 
-@pytest.mark.parametrize("hang", ["time.sleep(999)", "await asyncio.to_thread(time.sleep, 999)"])
+@pytest.mark.parametrize("hang", [*slow("time.sleep(999)"), "await asyncio.to_thread(time.sleep, 999)"])
 def test_a_job_cannot_keep_the_process_beyond_the_grace_period(directory, hang):
     source = f"""
 @async_here.schedule("stuck", "@yearly", immediately=True)
@@ -171,7 +171,7 @@ def lead(leadership):
         assert server.stop(signal.SIGINT) == 0
 
 
-@pytest.mark.parametrize("logger", ["", "shop"], ids=["root", "own"])
+@pytest.mark.parametrize("logger", [*slow(""), "shop"], ids=["root", "own"])
 def test_the_applications_log_handlers_and_levels_apply(directory, logger):
     source = f"""
 class Forward(logging.Handler):
@@ -223,7 +223,7 @@ def lead(leadership):
         assert "<finished>" in server.log()
 
 
-@pytest.mark.parametrize("handler", ["signal.SIG_IGN", "print"])
+@pytest.mark.parametrize("handler", ["signal.SIG_IGN", *slow("print")])
 def test_sighup_stays_ignored_or_keeps_its_handler(directory, handler):
     source = f"""
 signal.signal(signal.SIGHUP, {handler})

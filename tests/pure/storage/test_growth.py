@@ -75,6 +75,18 @@ def test_a_full_disk_continues_in_smaller_segments(has_snapshot: bool) -> None:
     assert not reserve_held(storage)
 
 
+def test_the_next_segment_is_not_preallocated_in_the_space_of_the_released_reserve() -> None:
+    disk = MemoryDisk()
+    storage = started(disk)
+    fill(storage, 1, 3)
+    assert storage._log.needs_next_segment
+    disk.capacity = disk.used()
+    storage._reserve.release()
+    storage._log.prepare()
+    take_snapshot(storage, 3, 1, size=MIB // 2)
+    assert sizes(disk, "wal-") == [0.5]
+
+
 def test_a_reserve_that_cannot_grow_is_kept() -> None:
     disk = MemoryDisk()
     storage = started(disk)

@@ -86,3 +86,13 @@ def test_the_command_starts_the_member_only_if_a_renewal_is_due(data_dir, monkey
     assert (backfill(data_dir, "false").returncode, len(starts)) == (0, 1)
     with coord.open(data_dir=data_dir, registry=None) as here:
         assert is_renewed(here.config)
+
+
+def test_a_key_that_is_not_done_fails_if_the_member_cannot_start(data_dir, monkeypatch):
+    def refuse(*arguments):
+        raise coord.CoordError("the disk is full")
+
+    monkeypatch.setattr(once_connection, "stand_in", refuse)
+    done = run("once", "run", "invoice", "globex", "--backfill", "-d", str(data_dir), "--", "true")
+    assert done.returncode == 1
+    assert "the disk is full" in done.stderr

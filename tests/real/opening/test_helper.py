@@ -211,6 +211,18 @@ def test_the_member_stays_on_its_thread_if_no_helper_can_start(
     assert isinstance(one._backend._host.member, HostMember)
 
 
+def test_a_loaded_helper_exits_if_the_member_can_no_longer_move(tmp_path, monkeypatch):
+    monkeypatch.setattr(spawn, "why_noticeable", lambda: "")
+    monkeypatch.setattr(gil.ContentionDetector, "is_contended", lambda detector: True)
+    helper = Helper("a", f"ipc://{tmp_path}/attach", MemberConfig(name="a", data_dir=str(tmp_path), registry=None))
+    member = mock.Mock(**{"obstacle_to_move.side_effect": ["", "a command has started"]})
+    try:
+        assert host_moves.Mover(lambda: helper).await_move(member, MAX_WAIT) is None
+        until(lambda: gone(helper._process.pid), "the helper's exit")
+    finally:
+        helper.stop()
+
+
 def test_an_unused_helper_exits(opened: Opener, monkeypatch: pytest.MonkeyPatch) -> None:
     """The data directory is lost while the member moves."""
     host = opened("a")._backend._host

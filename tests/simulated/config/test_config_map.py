@@ -61,6 +61,22 @@ def test_updates_of_many_contested_keys_succeed_with_bounded_memory(monkeypatch:
             assert len(config._contested) <= 3
 
 
+def test_pop_returns_a_value_that_was_written_after_its_read(monkeypatch: pytest.MonkeyPatch) -> None:
+    with Group(members=1, virtual=True) as group:
+        config = group.leader().config
+        config["k"] = "old"
+        delete = config_map.ConfigMap.delete
+
+        def overwrite_first(*arguments, **options) -> bool:
+            monkeypatch.setattr(config_map.ConfigMap, "delete", delete)
+            config["k"] = "new"
+            return delete(*arguments, **options)
+
+        monkeypatch.setattr(config_map.ConfigMap, "delete", overwrite_first)
+        assert config.pop("k") == "new"
+        assert "k" not in config
+
+
 def test_a_long_listing_is_complete_and_yields_the_gil(monkeypatch: pytest.MonkeyPatch) -> None:
     yield_gil = Mock()
     monkeypatch.setattr(listings, "STRIDE", 2)

@@ -269,6 +269,18 @@ def test_a_higher_priority_is_elected_first_but_does_not_preempt(group: Group) -
     assert not b.is_leader
 
 
+def test_a_changed_priority_applies_to_the_next_campaign(group: Group) -> None:
+    a, b = campaign(group, "a", "b")
+    group.wait_until(lambda: queue_length(group) == 1)
+    c = group["c"].election("job")
+    c.priority = 5
+    c.volunteer()
+    group.wait_until(lambda: queue_length(group) == 2)
+    a.resign()
+    group.wait_until(lambda: b.is_leader or c.is_leader)
+    assert c.is_leader
+
+
 # -- faults of the leader
 
 

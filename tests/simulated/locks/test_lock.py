@@ -132,6 +132,16 @@ def test_the_lock_delay_does_not_apply_to_a_holder_that_reclaims(group: Group, r
     assert (group.now - started_at < 2.0) is reclaim
 
 
+def test_the_lock_delay_of_one_permit_is_not_reported_while_another_is_free(group: Group) -> None:
+    node = group.leader()
+    take(node, permits=2, ttl=1, lock_delay=30)
+    semaphore = node.lock("lock", permits=2)
+    group.wait_until(lambda: semaphore.describe().delay)
+    assert semaphore.describe().why == ""
+    take(node, permits=2, timeout=0)
+    assert "in lock-delay" in semaphore.describe().why
+
+
 def test_a_partitioned_holder_detects_the_loss_before_the_next_grant(group: Group) -> None:
     leader, (cut, other) = group.leader(), group.followers()
     hold = take(cut, fenced=True)

@@ -9,6 +9,7 @@ from coord._consensus.machine import commands
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.raft.batch import encode_entry
 from coord._features.calls.caller import caller_of
+from coord._member.leader_tasks import LeaderTasks
 from coord.testing import Group
 from simulated.jobs.clients import ClientDeployment
 from simulated.jobs.deployment import NOON
@@ -90,6 +91,14 @@ def test_a_lock_that_a_rival_gets_after_the_delay_is_skipped(group):
 def test_the_first_call_in_a_new_group_runs(seed):
     with Group(virtual=True, seed=seed) as group:
         assert call(group.leader()) == "ran"
+
+
+def test_a_call_that_is_queued_before_the_group_has_an_epoch_raises(monkeypatch):
+    monkeypatch.setattr(LeaderTasks, "_settle_epoch", lambda tasks: True)
+    with Group(virtual=True) as group:
+        group.run(5)
+        with pytest.raises(coord.Unavailable):
+            call(group.leader(), timeout=2)
 
 
 def test_a_single_try_outlasts_a_brief_delay(group):

@@ -253,6 +253,18 @@ def test_work_that_does_not_renew_is_elected_again(group):
     assert reasons == ["ttl", "resigned"]
 
 
+def test_the_ttl_of_an_election_limits_its_default_lock_delay(group):
+    lost, other = group.followers()
+    first, second = lost.election("e", ttl=2), other.election("e", ttl=2)
+    first.volunteer()
+    group.wait_until(lambda: first.is_leader)
+    elected = group.now
+    second.volunteer()
+    group.partition([lost])
+    group.wait_until(lambda: second.is_leader, timeout=2 * OPTIONS.session_ttl)
+    assert group.now - elected == pytest.approx(2 + 2, abs=0.5)
+
+
 def test_the_decorator_takes_a_ttl(group):
     with pytest.raises(coord.LockLost, match="ttl ran out"):
         group["a"].locked("l", ttl=1)(group.run)(2)

@@ -50,11 +50,7 @@ def test_own_directory(tmp_path, monkeypatch):
 """
 
 
-@pytest.mark.parametrize(
-    "options",
-    [(), *(pytest.param(one, marks=pytest.mark.slow) for one in (PLUGIN, XDIST)), (*PLUGIN, *XDIST, "--basetemp=base")],
-    ids=" ".join,
-)
+@pytest.mark.parametrize("options", [(), PLUGIN, XDIST, (*PLUGIN, *XDIST, "--basetemp=base")], ids=" ".join)
 def test_a_handle_that_a_fixture_or_a_test_creates(run, tmp_path, options):
     if "-n" in options:
         pytest.importorskip("xdist")

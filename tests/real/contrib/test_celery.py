@@ -96,7 +96,6 @@ def begin():
 """
 
 
-@pytest.mark.slow
 def test_a_task_fails_if_leader_only_skips_its_work(directory: Path) -> None:
     (directory / "leading.py").write_text(LEADING_PARENT)
     worker = ["celery", "-A", "leading", "worker", "--concurrency", "1", "--without-mingle"]

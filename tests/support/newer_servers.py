@@ -18,7 +18,7 @@ PACKAGES = ("etcd-server", "etcd-client", "prometheus", "promtool")
 #: The arguments of pytest for each run.
 RUNS = (
     ["tests/real/etcd"],
-    ["tests/real/conformance", "-k", "etcd"],
+    ["tests/real/conformance", "-m", "", "-k", "etcd"],
     ["tests/real/metrics", "-k", "alert or dashboard or grafana or group_id or scrape_settings"],
 )
 

@@ -65,7 +65,7 @@ def test_a_node_that_is_a_client_of_its_member_needs_a_quorum_unless_it_passes_m
     host, *others = harness.deploy("elastic" if kind == "voters" else "three_hosts", COORD_OPTIONS=PATIENT)
     members = [other.start(PROGRAM) for other in others]
     patching = ["-m", "gevent.monkey"] if kind == "gevent" else []
-    node = host.start(*patching, NODE_PROGRAM, "process" if kind == "process" else "thread")
+    node = host.start(*patching, NODE_PROGRAM, "process" if kind == "process" else "thread", forked=not patching)
     assert node.ask("read") == "[]"
     for member in members:
         member.pause()

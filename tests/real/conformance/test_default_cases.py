@@ -22,5 +22,7 @@ def test_each_test_of_a_large_file_runs_on_from_env_and_two_other_kinds():
     assert cases < kept("test_large.py", 101), "a new test moves no other"
 
 
-def test_a_small_file_meets_every_kind():
-    assert {entry for _, _, entry in kept("test_small.py", 2)} == set(NAMES)
+def test_each_small_file_meets_every_kind():
+    files = "test_small.py", "test_other.py"
+    cases = set(itertools.product(files, ["test_0", "test_1"], NAMES))
+    assert {(file, entry) for file, _, entry in cases - surplus(cases)} == set(itertools.product(files, NAMES))

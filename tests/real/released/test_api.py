@@ -44,11 +44,13 @@ def changes(old, new):
     [
         ("def f(ttl=10): ...", "def f(ttl=20): ...", "m.f: the default of ttl is 20 instead of 10"),
         ("def f(ttl=None): ...", "def f(ttl=object()): ...", "m.f: the default of ttl is an object instead of None"),
+        ("def f(cached=False): ...", "def f(cached=True): ...", "m.f: the default of cached is True instead of False"),
         ("def f(ttl=None): ...", "def f(ttl): ...", "m.f: parameter ttl no longer has a default"),
         ("class A(TimeoutError): ...", "class A(OSError): ...", "m.A is no longer a subclass of TimeoutError"),
         ("class A:\n def f(self): ...", "class A:\n async def f(self): ...", "m.A.f is now async"),
         ("class A:\n async def f(self): ...", "class A:\n def f(self): ...", "m.A.f is no longer async"),
         ("def f() -> Coroutine[Any, Any, int]: ...", "def f() -> int: ...", "m.f is no longer async"),
+        ("class A:\n def f(self): ...", "class A: ...", "m.A.f is gone"),
         ("class A:\n f = property()", "class A:\n async def f(self): ...", "m.A.f is now a function"),
     ],
 )

@@ -46,6 +46,14 @@ def test_a_program_behaves_as_on_the_previous_release(name):
     assert observe(name)._asdict() == expected(name)._asdict(), "see tests/real/released/differences.py"
 
 
+def test_a_correct_program_runs_by_default_until_a_release_has_it(monkeypatch):
+    name = next(name for name in PROGRAMS if name.startswith("correct_") and name not in DIFFERENCES)
+    monkeypatch.setitem(globals(), "RELEASED_FILES", set())
+    assert not guards_a_released_change(name)
+    RELEASED_FILES.add(PROGRAMS[name].name)
+    assert guards_a_released_change(name)
+
+
 def test_the_record_has_every_program_on_the_previous_release():
     assert RECORD.release == PREVIOUS, f"run `python tests record-programs {PREVIOUS}`"
     assert RECORD.programs.keys() == PROGRAMS.keys(), f"run `python tests record-programs {PREVIOUS}`"

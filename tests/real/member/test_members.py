@@ -73,7 +73,8 @@ def test_a_node_that_starts_before_it_is_added_waits(durable: Group, directory: 
         lambda: len(node._caller.running_loop().engine.refusals.from_other_groups) == 3,
         "all three members to refuse the node",
     )
-    with pytest.raises(coord.Unavailable, match=r"group 'coord': . knows no member 'd'"):
+    command = re.escape(f"`coord member add d {address(directory, 'd')}`")
+    with pytest.raises(coord.Unavailable, match=f"member 'd' is not listed by its group.*{command}"):
         node.config.put("k", 2, timeout=0.5)
     durable.leader(among="abc").cluster.add("d", address(directory, "d"))
     node.config.put("k", 3)

@@ -48,7 +48,8 @@ def member_lines(replies: Sequence[Reply]) -> list[str]:
 def _headline(reply: Reply) -> str:
     quorum = "quorum yes" if reply["quorum_ok"] else style("quorum NO", f"{BOLD};{RED}")
     leader = reply["leader"] or "none"
-    start = f"group {printable(reply['group'])}  Raft leader {leader}  {quorum}  commit {reply['commit_index']}"
+    # Scripts take the words of this line by their position.
+    start = f"group {printable(reply['group'])}  leader {leader}  {quorum}  commit {reply['commit_index']}"
     if reply["leader"] is None:
         return f"{start}  (this machine's view)"
     tolerance = reply.get("failure_tolerance")

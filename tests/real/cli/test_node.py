@@ -134,7 +134,7 @@ def test_settings_from_a_config_file(workdir: Path, start_node: StartNode) -> No
     path = workdir / "node.toml"
     path.write_text(f'name = "x"\ndata_dir = "{workdir}/data"\ngroup = "filed"\n[options]\npriority = 1\n')
     start_node("--config", str(path))
-    assert output("status", "-d", f"{workdir}/data").startswith("group filed  Raft leader x  quorum yes")
+    assert output("status", "-d", f"{workdir}/data").startswith("group filed  leader x  quorum yes")
 
 
 def test_another_members_directory_is_refused(workdir: Path, start_node: StartNode) -> None:

@@ -86,7 +86,7 @@ def test_watch_of_one_key(at: tuple[str, str]) -> None:
 
 def test_status_members_leader(at: tuple[str, str]) -> None:
     lines = output("status", *at).splitlines()
-    assert lines[0].startswith("group coord  Raft leader node  quorum yes  commit ")
+    assert lines[0].startswith("group coord  leader node  quorum yes  commit ")
     header, row = (line.split() for line in lines[1:])
     assert header == ["NAME", "ROLE", "TERM", "ALIVE", "MATCH", "LAG", "APPLIED", "HASH", "ADDRESS", "HEALTH"]
     assert row[:4] == ["node", "leader", "1", "yes"]

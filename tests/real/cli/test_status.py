@@ -28,7 +28,7 @@ def trio(shared: Trio) -> Trio:
 
 def leader_of(lines: list[str]) -> str:
     """Return the Raft leader in the line that follows the problems, or "" while there is none."""
-    found = next((line.split()[4] for line in lines if line.startswith("group ") and "  quorum " in line), "none")
+    found = next((line.split()[3] for line in lines if line.startswith("group ") and "  quorum " in line), "none")
     return "" if found == "none" else found
 
 

@@ -39,7 +39,7 @@ def test_one_group_through_all_its_members(trio: Trio) -> None:
 
     def settled() -> bool:
         lines = output("status", *trio.at(*NAMES)).splitlines()
-        if not lines[0].startswith(f"group trio  Raft leader {leader}  quorum yes  commit "):
+        if not lines[0].startswith(f"group trio  leader {leader}  quorum yes  commit "):
             return False  # a member that is still connecting is listed as a problem
         rows.update({row[0]: row for row in (line.split() for line in lines[2:])})
         return len({(row[2], row[6], row[7]) for row in rows.values()}) == 1

@@ -16,6 +16,7 @@ import coord
 from coord._backends.client import ClientBackend
 from coord._client.remote.engine import Remote
 from coord._client.remote.member_selector import MemberSelector
+from coord._concurrency.threads import strand_id
 from coord._consensus.wire.frame import Identity
 from coord._coordinator.coordinator import set_backend
 from coord._features.stopping import exits
@@ -27,12 +28,16 @@ from coord.transports.base import DOWN, UP, PeerEvent
 
 
 def identify_greenlets_as_threads(stack):
-    """Give each greenlet its own `get_ident()` in the handles, which never wait for the calling thread."""
+    """Give each greenlet its own thread id in the handles, which never wait for the calling thread."""
     replacement = SimpleNamespace(**{**vars(threading), "get_ident": lambda: id(getcurrent())})
     handles = "coord._features.", "coord._extensions.", "coord._coordinator."
     for name, module in list(sys.modules.items()):
-        if name.startswith(handles) and vars(module).get("threading") is threading:
+        if not name.startswith(handles):
+            continue
+        if vars(module).get("threading") is threading:
             stack.enter_context(mock.patch.object(module, "threading", replacement))
+        if vars(module).get("strand_id") is strand_id:
+            stack.enter_context(mock.patch.object(module, "strand_id", replacement.get_ident))
 
 
 class ClientProcess:

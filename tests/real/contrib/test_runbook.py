@@ -24,7 +24,6 @@ from support.checkout import ROOT
 from support.pages import blocks, read, shell_variables
 from support.postgres_fixtures import postgres, postgres_template, url  # noqa: F401
 from support.server import Server
-from support.slow import slow
 from support.waiting import LONG_WAIT, until
 
 pytest.importorskip("flask")
@@ -203,7 +202,7 @@ def back_up_and_continue(site: Site) -> int:
     return site.token(1)
 
 
-@pytest.mark.parametrize("address", [*slow(3), 9], ids=["same address", "new address"])
+@pytest.mark.parametrize("address", [3, 9], ids=["same address", "new address"])
 def test_a_lost_machine(site: Site, address: int) -> None:
     start_with_data(site, *ALL)
     site.lose(3)
@@ -222,7 +221,6 @@ def test_a_lost_machine(site: Site, address: int) -> None:
     site.check_failover()
 
 
-@pytest.mark.slow
 def test_a_lost_majority(site: Site) -> None:
     start_with_data(site, *ALL)
     site.run(1, "coord get flags/charging --linearizable")
@@ -237,11 +235,12 @@ def test_a_lost_majority(site: Site) -> None:
     site.check_failover()
 
 
-@pytest.mark.slow
 def test_two_groups(site: Site) -> None:
     for number in ALL:
         (site.place(number) / "orders.env").write_text("COORD_EXPECT=2\n")
     start_with_data(site, *ALL)
+    # Without a quorum, web-1 exports only the writes that a later record of its log marks as committed.
+    site.put(1, "flags/charging", KEPT["flags/charging"])
     site.run(1, "coord get flags/charging --linearizable")
     site.power_off(1)
     site.lose(2, 3)
@@ -270,7 +269,7 @@ def test_a_restore_on_one_machine(site: Site) -> None:
     site.check((1,), KEPT, token)
 
 
-@pytest.mark.parametrize("dropped", [*slow(""), "TABLE coord.log, coord.snapshot", *slow("SCHEMA coord")])
+@pytest.mark.parametrize("dropped", ["", "TABLE coord.log, coord.snapshot", "SCHEMA coord"])
 def test_a_restore_on_postgresql(site: Site, postgres: databases.Postgres, url: str, dropped: str) -> None:  # noqa: F811
     postgres.ask("DROP SCHEMA IF EXISTS coord CASCADE", "one")
     site.use_postgresql(url)
@@ -286,7 +285,6 @@ def test_a_restore_on_postgresql(site: Site, postgres: databases.Postgres, url: 
         assert site.run(1, "coord get neighbour --group other") == "intact\n"
 
 
-@pytest.mark.slow
 def test_a_restore_on_several_machines(site: Site) -> None:
     start_with_data(site, *ALL)
     token = back_up_and_continue(site)

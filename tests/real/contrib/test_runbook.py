@@ -163,7 +163,7 @@ class Site:
     def check(self, numbers: tuple[int, ...], kept: dict[str, object], token: int) -> None:
         """Check that the machines work, have exactly the keys `kept`, and grant tokens above `token`."""
         for number in numbers:
-            # The application charges nobody only if it has read the flag, under a lock.
+            # The application charges no customer only if it has read the flag, under a lock.
             until(lambda n=number: self.charge(n) == '{"charged":null}', f"web-{number} serves", LONG_WAIT, 0.5)
             assert json.loads(self.run(number, "coord export")) == kept
         until(lambda: not json.loads(self.run(1, "coord status -o json"))["problems"], "no problems", LONG_WAIT, 1)

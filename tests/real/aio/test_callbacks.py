@@ -3,7 +3,6 @@
 import asyncio
 import contextvars
 import threading
-from collections import Counter
 
 import pytest
 
@@ -292,12 +291,11 @@ def deliver(callback, count, factory=None):
     run(main())
 
 
-def test_calls_that_never_suspend_share_an_iteration_of_the_event_loop_for_a_limited_time(monkeypatch):
+def test_other_tasks_run_between_calls_that_never_suspend():
+    """A callback may then hand its events to a consumer with `put_nowait`, even through a bounded queue."""
     seen = []
-    monkeypatch.setattr("coord.aio.callbacks._SLICE_SECONDS", 10)
-    monkeypatch.setattr("coord.aio.callbacks.clock", lambda: len(seen))  # each call takes a second
     deliver(lambda number, iterations: seen.append(iterations), 30)
-    assert list(Counter(seen).values()) == [10, 10, 10]
+    assert len(set(seen)) == 30
 
 
 @pytest.mark.parametrize("has_factory", [False, True], ids=["default", "task factory"])

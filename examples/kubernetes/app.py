@@ -41,6 +41,11 @@ def report(due):
 
 
 @app.errorhandler(coord.Unavailable)
-@app.errorhandler(coord.OutcomeUnknown)
 def unavailable(error):
     return {"error": str(error)}, 503
+
+
+@app.errorhandler(coord.OutcomeUnknown)
+def outcome_unknown(error):
+    log.error("check the outcome of %s: %s", request.path, error)
+    return {"error": "the request may have taken effect"}, 500  # 503 would invite a retry

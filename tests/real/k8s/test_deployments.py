@@ -78,7 +78,7 @@ class Host:
 
         def attempt() -> dict[str, int] | None:
             status, text = request(self._ip, self._port, path, method, "on", timeout=MAX_WAIT)
-            assert status in (200, 409, 503), text
+            assert status in (200, 409, 503) or "the request may have taken effect" in text, text
             return json.loads(text) if status == 200 else None
 
         return until(attempt, f"{method} {path}")

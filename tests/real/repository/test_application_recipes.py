@@ -2,6 +2,7 @@
 
 # ruff: noqa: F811
 
+import signal
 from pathlib import Path
 
 import pytest
@@ -9,7 +10,17 @@ import pytest
 from real.health.daemon_programs import PROGRAM
 from real.health.hosts import get
 from real.repository import deployment_commands as printed
-from real.repository.guide_programs import DJANGO_SITE, OPENING, console, here, host, snippet, start, write_coordination  # noqa: F401
+from real.repository.guide_programs import (  # noqa: F401
+    DJANGO_SITE,
+    OPENING,
+    console,
+    here,
+    host,
+    snippet,
+    start,
+    start_console,
+    write_coordination,
+)
 from support.command_line import parsed, run
 from support.pages import ROOT, blocks, inline
 from support.ports import free_port
@@ -49,7 +60,7 @@ DJANGO = f"""
 {printed.DJANGO_JOBS}
 {printed.DJANGO_VIEWS}
 {printed.DJANGO_MIDDLEWARE}
-settings.MIDDLEWARE.append("__main__.TryAgain")
+settings.MIDDLEWARE.append("__main__.CoordErrors")
 {printed.DJANGO_DASHBOARD}
 urlpatterns.append(path("charge/<customer>", charge))
 post = client.post
@@ -75,6 +86,52 @@ def test_a_view_takes_the_lock_and_sees_the_flag_of_the_script(here, console, st
     until(lambda: web.ask(charge) == repr('{"charged":"ada"}'), "the request gets the lock")
     start(printed.SCRIPT).wait()
     assert web.ask(charge) == repr('{"charged":null}')
+
+
+#: Adds a view that writes and a view that reads, both with a short timeout.
+VIEWS = """
+blocking = getattr(here, "sync", here)
+def write_view():
+    return {"revision": blocking.config.put("order", 1, timeout=0.5)}
+def read_view():
+    return {"order": blocking.config.get("order", linearizable=True, timeout=0.5)}
+for url, view in ("write", write_view), ("read", read_view):
+    if "urlpatterns" in globals():
+        urlpatterns.append(path(url, lambda _, view=view: JsonResponse(view())))
+    else:
+        app.post(f"/{url}")(view)
+def answer(url):
+    response = post(url)
+    return f"{response.status_code} {response.text}"
+"""
+
+
+def kubernetes_example() -> str:
+    pytest.importorskip("flask")
+    code = (ROOT / "examples/kubernetes/app.py").read_text(encoding="utf-8")
+    return code.replace("from coordination import here\n", OPENING) + "post = app.test_client().post\n"
+
+
+@pytest.mark.parametrize("recipe", [*APPLICATIONS, "kubernetes"])
+def test_a_write_without_a_reply_does_not_invite_a_retry(host, recipe):
+    code = kubernetes_example() if recipe == "kubernetes" else application(recipe)
+    member = start_console(host, OPENING + "here.start()\n")
+    web = start_console(host, code + VIEWS)
+
+    def answers_during_a_pause():
+        until(lambda: web.ask("answer('/write')").startswith("'200 "), "a write succeeds")
+        member.send_signal(signal.SIGSTOP)
+        try:
+            write, read = web.ask("answer('/write')"), web.ask("answer('/read')")
+        finally:
+            member.send_signal(signal.SIGCONT)
+        # On a busy machine, the write can precede the pause, or time out before it is sent.
+        return None if write.startswith(("'200 ", "'503 ")) else (write, read)
+
+    write, read = until(answers_during_a_pause, "a write is sent, and gets neither 200 nor 503")
+    assert write.startswith("'500 ") and "the request may have taken effect" in write
+    assert "check the outcome of /write" in web.errors
+    assert read.startswith("'503 ")
 
 
 def test_a_plain_endpoint_takes_the_same_lock(here, console):

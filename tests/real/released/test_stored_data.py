@@ -330,6 +330,22 @@ def test_group_11(group):
     assert member.next_token("new") > expected["election"]["token"]
 
 
+@needs_clock("2027-01-01", "2035-12-01")
+def test_group_13(group):
+    expected = group.unpack(13)
+    member = group.open(name="a")
+    assert_same(member.ask("dict(node.config.items('coord/once'))"), expected["keys"])
+    until(
+        lambda: covers(group.command("job", "show", "report")["attempts"], expected["attempts"]),
+        "the killed run is shown as interrupted, with its retry",
+        interval=0.5,
+    )
+    assert member.ask("node.once('invoices', key='unused')(lambda: None).run(key='größer').outcome") == "done"
+    member.ask("declare_set('mail'), sets['mail'].pause()")
+    member.ask("sets['mail'].set('welcome', CHRISTMAS), sets['mail'].set('new', CHRISTMAS)")
+    assert member.ask("list(sets['mail'].items())") == ["new"]
+
+
 @pytest.mark.slow
 def test_export_7(group):
     member = group.open()

@@ -448,7 +448,7 @@ def test_uv_installs_the_clone_with_the_metadata_of_setup_cfg() -> None:
     (group,) = uv["default-groups"]
     assert "project" not in pyproject
     assert pyproject["dependency-groups"][group] == [config["metadata"]["name"]]
-    assert uv["sources"] == {"coord": {"path": ".", "editable": True}}
+    assert uv["sources"] == {config["metadata"]["name"]: {"path": ".", "editable": True}}
     assert uv["dependency-groups"][group]["requires-python"] == config["options"]["python_requires"]
 
 

@@ -237,7 +237,7 @@ def other_names(manual):
         names = [name for name in dir(instance) if not name.startswith("_") and not hasattr(type(instance), name)]
         return [name for name in names if not manual or manual.shows_attribute(name)]
 
-    distribution = metadata.distribution("coord")
+    distribution = metadata.entry_points(group="console_scripts")["coord"].dist
     registry = prometheus_client.CollectorRegistry()
     with coord.Node(registry=registry, options=OPTIONS) as node:
         found = {

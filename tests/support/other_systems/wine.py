@@ -82,7 +82,7 @@ def _install_checkout():
         pip = [_PYTHON / "python.exe", _windows_path(next(wheels.glob("pip-*.whl")) / "pip"), "--quiet"]
         install = [*pip, "install", "--no-compile", "--no-warn-script-location", "--no-index"]
         _wine(*install, "--force-reinstall", "--no-deps", _windows_path(wheel)).check_returncode()
-        _wine(*install, "--find-links", _windows_path(wheels), "coord", *_PACKAGES).check_returncode()
+        _wine(*install, "--find-links", _windows_path(wheels), _windows_path(wheel), *_PACKAGES).check_returncode()
 
 
 def _wine(*command):

@@ -83,6 +83,8 @@ TEXTS = [
     path.read_text(encoding="utf-8") for path in (*PAGES.values(), ROOT / "README.md", ROOT / "examples/README.md")
 ]
 UNITS = [block for text in TEXTS for block in blocks(text, r"\w*") if "[Service]" in block]
+#: The unit of the deployment guide takes its variables from a script, and has its own test.
+OWN_VARIABLES = [unit for unit in UNITS if "/shop-run " not in unit]
 
 
 @pytest.fixture
@@ -374,12 +376,12 @@ def test_django_starts_in_development_or_with_a_chosen_directory(host, run, line
 
 def test_django_starts_with_the_setting_of_the_deployment_guide(host, run):
     write_settings(host, "DEBUG = False")
-    name, _, path = inline("deployment", "COORD_DATA_DIR=").partition("=")
+    name, _, path = inline("deployment", "export COORD_DATA_DIR=").removeprefix("export ").partition("=")
     assert path.startswith("/")
     run(DJANGO, prefix=UNIT, **{name: f"{host.directory}{path}"}).wait()
 
 
-@pytest.mark.parametrize("unit", UNITS, ids=range(len(UNITS)))
+@pytest.mark.parametrize("unit", OWN_VARIABLES, ids=range(len(OWN_VARIABLES)))
 def test_every_unit_of_the_manual_creates_its_group(host, run, unit):
     """A unit's peers are left out, because a reader may omit them too."""
     assignments = shlex.split(" ".join(re.findall(r"^Environment=(.*)", unit, re.MULTILINE)))

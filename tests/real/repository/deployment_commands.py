@@ -18,7 +18,8 @@ from support.pages import blocks, inline, read
 ) = blocks(read("frameworks"))
 FASTAPI_DASHBOARD, FLASK_DASHBOARD, DJANGO_DASHBOARD = blocks(read("operating-jobs"))[:3]
 *_, UVICORN, GUNICORN = blocks(read("frameworks"), "sh")
-WORKER, LOCAL_COMMANDS = blocks(read("deployment").replace("/var/lib/shop/coord", "shared"), "sh")
+*_, WORKER = blocks(read("deployment"), "sh")
+(LOCAL_COMMANDS,) = blocks(read("settings").replace("/var/lib/shop/coord", "shared"), "sh")
 FACTORY_WORKER = inline("deployment", "coord worker shop:")
 
 # These programs have the migration locks of integrations.md, in the places that the page names.

@@ -140,9 +140,11 @@ class Coordinator:
     def stop(self, timeout: float | timedelta | None = None) -> None:
         """Finish the running work, end the session and close all connections. Idempotent.
 
-        First, `stopping` is set for leader and shard functions, and no more jobs start. Once that work has
-        finished, the holds of open `with` blocks and `locked` functions are marked as lost, and each lock is released
-        when its block ends. If any work remains, the session is left to expire, with all its locks and ephemeral keys.
+        The call waits for jobs, for leader and shard functions, and then for the open blocks of locks. If any work
+        remains, the session is left to expire, with all its locks and ephemeral keys. Some other holds, such as one
+        from `acquire()` on the main thread, are released, so first stop the work that they protect. See "Finishing" in
+        docs/reference/processes.md.
+
         A member that runs in this process then transfers its leadership and stops. With `coord.open`, another process
         on the machine takes over the member. With `voters=`, stopping a machine's last process also removes the member
         from the group.
@@ -154,10 +156,8 @@ class Coordinator:
         The call does not wait for cancelled runs of jobs. A job that calls `stop` itself keeps its lock until the
         session expires.
 
-        Waiting calls raise an error, and later calls raise `ClosedError`. A hold from `acquire()` counts as an open
-        block while its thread is alive, unless that is the main thread or the calling thread. Other holds, and those of
-        blocks that cannot continue during this call, are released, so first stop the work that they protect.
-        A start that is in progress is aborted, and raises `ClosedError`.
+        Waiting calls raise an error, and later calls raise `ClosedError`. A start that is in progress is aborted, and
+        raises `ClosedError`.
         """
         backend_of(self).stop(None if timeout is None else bounded_timeout(timeout))
 

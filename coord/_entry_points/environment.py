@@ -166,11 +166,8 @@ def from_env(
 
     Raises ConfigurationError for an invalid or contradictory setting. The message names the variable.
 
-    The start raises ConfigurationError if this machine seems to be alone by accident, for example because
-    COORD_ENDPOINTS is empty, misspelled or set after this call, or on a platform that scales containers. Tests only
-    log a warning, and COORD_SINGLE_MACHINE=1 declares that one machine is intended. A service also does not create a
-    group at a relative path within its release, and a container's command needs a volume even for existing data. See
-    docs/reference/settings.md.
+    The start raises ConfigurationError if this machine seems to be alone by accident, or if a service's next deployment
+    could lose its data directory. See "Checks at the start" in docs/reference/settings.md.
     """
     setting_warnings.log(setting_warnings.misspellings())
     options = options_or_default(options)

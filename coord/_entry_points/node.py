@@ -41,9 +41,7 @@ class Node(Coordinator):
     in an outage. With `voters`, a spare has no copy, and reads that of another member. See `ConfigMap.get`.
 
     The start of a single member with a `data_dir` raises ConfigurationError if it could form a second group by
-    accident: on a platform that scales containers, unless COORD_SINGLE_MACHINE=1 is set, or if a relative `data_dir`
-    is new, but has data beside or above the calling module. A service also does not create a group in a container
-    outside a volume, or at a relative path. Tests are exempt. See docs/reference/settings.md.
+    accident. See "Checks at the start" in docs/reference/settings.md.
 
     Member names above 63 characters can limit a group to 11 members. With `mode="process"`, a holder's name is
     truncated to 238 characters.

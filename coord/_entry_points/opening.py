@@ -95,8 +95,7 @@ def open(
 
     Raises the same errors as `Node`, and Unavailable if no process on this machine serves the member within `timeout`
     seconds. This function does not read COORD_ENDPOINTS, COORD_PEERS or COORD_SEEDS. If one of them is set, the start
-    of a machine that is alone raises ConfigurationError, except in a test or with COORD_SINGLE_MACHINE=1. The checks of
-    `Node` against a second group apply too.
+    of a machine that is alone raises ConfigurationError. See "Checks at the start" in docs/reference/settings.md.
     """
     opened = Opened(name, data_dir=data_dir, **keywords_of(open, locals()))
     return opened if lazy else opened.start(timeout)

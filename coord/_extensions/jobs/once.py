@@ -132,22 +132,8 @@ class Job(Protocol[JobResult, JobParameters]):
     progress ends within a second.
 
     After an outage, after the transfer of an election from its process, or during a stop, a run does not count if it
-    has seen a loss, because its function may have returned early. Each of these results reveals a loss, even if it
-    concerns another lock:
-
-    - For any hold, leadership or shard, `held()` is false, `stopping` or `lost` is found set, `on_lost` is called, or a
-      task is cancelled. A call raises LockLost or LeadershipLost, or NotHeld for a lost hold.
-    - For an election or a shard that this process stopped holding during the run, `is_leader` is false, a `leader_only`
-      call is skipped, or the function reads the current leader or `owners()`.
-    - The session's `state` is not VALID, or its `id` has changed. While the session is not VALID, the function calls
-      `remaining()`, or a `locked` or `once` call is skipped as busy.
-    - The function registers a callback with `session.on_change`, `on_revoked`, `on_jeopardy` or `observe`.
-    - `check_sequencer` or a `FenceGuard` rejects its argument, or the function inspects a lock handle whose hold was
-      lost.
-
-    These results count on the job's own thread or task, and in copies of its context, as with `asyncio.to_thread`.
-    Checks of the run's own hold count on every thread. Checks by other jobs, leader functions and shards do not affect
-    the run.
+    has seen a loss, because its function may have returned early. For example, it has seen a loss if it has found
+    `stopping` set on any hold. See "Seeing a loss" in docs/reference/guarantees.md.
 
     The logger "coord.jobs" has the start and the result of each run at INFO. For a schedule, the logged `period` is the
     due time. A failure of a scheduled run is logged at ERROR, with a traceback that starts in your function. If you

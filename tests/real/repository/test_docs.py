@@ -44,6 +44,7 @@ put db/pool {'min': 2, 'max': 10}
     "once": "",
     "metrics": "",
     "locks": "reports/nightly\nwriting page 0\nwriting page 1\nwriting page 2\n",
+    "lock-details": "",
     "failover": "True\n",
     "health-checks": "",
     "options": "",
@@ -289,8 +290,9 @@ OWN = "cleaned/{os.getpid()}"
 @pytest.fixture
 def examples(workdir: Path) -> list[str]:
     """Return the code blocks of integrations.md, and save the first, which the others import, in `workdir`."""
-    # test_deployment_guide.py and test_application_recipes.py run the factories and the migrations.
-    found = [block for block in blocks(read("integrations")) if not re.search("def create_app|migrate", block)]
+    # test_deployment_guide.py and the modules test_*_recipes.py run these blocks.
+    elsewhere = r"def create_app|migrate|aiohttp|tornado|django\.tasks|sentry_sdk\.monitor"
+    found = [block for block in blocks(read("integrations")) if not re.search(elsewhere, block)]
     (workdir / "coordination.py").write_text(found[0].replace("/var/lib/app/coord", str(workdir / "data")))
     return found
 

@@ -39,6 +39,11 @@ class Recorder:
         return found == _encode(*before)
 
 
+def is_used(directory: str) -> bool:
+    """Return whether a member has run on these files. None has if `coord snapshot restore` has just created them."""
+    return os.path.lexists(f"{directory}/{_POSITION}")
+
+
 def is_copy(directory: str) -> bool:
     """Return whether the directory is known to be a copy on which no member has run yet."""
     recorded = _read(f"{directory}/{_POSITION}")

@@ -113,7 +113,8 @@ def connect_to_application(path: str, timeout: float | None) -> ControlClient | 
     """Connect to the member in `path`. Return None if it is stopped, or if another command runs it.
 
     Such a member ends with its command, and no worker would take over. Raises Unreachable if a process of the
-    application uses the directory, but does not respond.
+    application uses the directory, but does not respond. It also does so for the directory of a `Node`, which would
+    fail to start while a command runs its member.
     """
     deadline = clock() + _takeover_seconds(timeout)
     try:
@@ -127,14 +128,15 @@ def connect_to_application(path: str, timeout: float | None) -> ControlClient | 
             on_error.pop_all()
             return client
     except Unreachable:
+        from coord._consensus.storage import position
         from coord._consensus.storage.directory import is_locked
 
         if is_shared(path):
             # Before the deadline, a worker has only just started, and the caller can attach to it.
-            is_in_use = clock() >= deadline and expects_member(path, awaits_restart=False)
+            is_reserved = clock() >= deadline and expects_member(path, awaits_restart=False)
         else:
-            is_in_use = is_locked(path)
-        if is_in_use:
+            is_reserved = is_locked(path) or position.is_used(path)
+        if is_reserved:
             raise
         return None
 

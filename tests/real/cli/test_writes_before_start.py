@@ -61,6 +61,23 @@ def test_a_write_does_not_run_a_member_of_a_larger_group(workdir):
     assert done.returncode and "no member is listening" in done.stderr
 
 
+def test_a_write_leaves_the_directory_of_a_node_to_that_node(workdir):
+    # A script may start `coord node` in the background, and repeat a write until it succeeds.
+    with coord.Node(data_dir=workdir / "d", registry=None) as node:
+        node.config["flag"] = "old"
+    done = command(workdir / "d", "put", "flag", "new")
+    assert done.returncode and "no member is listening" in done.stderr
+
+
+def test_a_write_works_between_a_restore_and_the_first_start(directory, workdir):
+    assert command(directory, "snapshot", "save", workdir / "backup").returncode == 0
+    assert command(workdir / "new", "snapshot", "restore", workdir / "backup").returncode == 0
+    for key in "first", "second":
+        assert command(workdir / "new", "put", f"new/{key}", "text").returncode == 0
+    with application(workdir / "new") as here:
+        assert len(list(here.config.items("new/"))) == 2
+
+
 def test_a_write_does_not_depend_on_the_member_of_another_command(directory):
     with stand_in(read_directory(str(directory)), MAX_WAIT):
         assert connect_to_application(str(directory), MAX_WAIT) is None

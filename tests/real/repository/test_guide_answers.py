@@ -5,6 +5,8 @@
 import os
 import signal
 
+import pytest
+
 from real.repository.guide_programs import OPENING, console, here, host, snippet, start  # noqa: F401
 from support.command_line import output
 from support.pages import inline
@@ -27,6 +29,18 @@ def test_the_rate_limit_counts_the_calls_of_all_workers_in_each_period(here, con
     assert first.ask("allow_login('bob')") == "True"
     first.ask("now.append(60)")
     assert first.ask("allow_login('ada')") == "True"
+
+
+@pytest.mark.parametrize("counters", [16, pytest.param(4096, marks=pytest.mark.slow)])
+def test_visitors_cannot_fill_the_map_through_the_rate_limit(here, console, counters):
+    code = snippet("config-details", "def allow_login", {"time.time()": "0", "ttl=120": "ttl=3600"})
+    worker = console(OPENING + code.replace("COUNTERS = 4096", f"COUNTERS = {counters}"))
+    for first in range(0, counters + 100, 100):
+        assert worker.ask(f"len([allow_login(f'visitor {{n}}') for n in range({first}, {first} + 100)])") == "100"
+    assert len(here.config.keys("logins/")) <= counters
+    for name in ("'x' * 500", "'x' * 10**6", "''", "'a/../b'", r"'\0\n'", r"'\ud800'"):
+        assert worker.ask(f"allow_login({name})") in ("True", "False")
+    assert all(len(key) < 20 and isinstance(count, int) for key, count in here.config.items("logins/"))
 
 
 def test_the_counters_of_the_rate_limit_expire(here, console):

@@ -51,7 +51,7 @@ def test_the_counters_of_the_rate_limit_expire(here, console):
 
 def test_a_schedule_refuses_the_local_offset_as_its_zone(console):
     worker = console(f"import os, time\nos.environ['TZ'] = 'Asia/Tokyo'\ntime.tzset()\n{OPENING}")
-    zone = inline("schedules", "datetime.now()").replace("datetime", "__import__('datetime').datetime")
+    zone = inline("job-details", "datetime.now()").replace("datetime", "__import__('datetime').datetime")
     assert worker.ask(f"here.schedule('job', '@daily', tz={zone})(lambda: None)") == "ConfigurationError"
 
 

@@ -17,12 +17,12 @@ from typing import Any
 from weakref import WeakKeyDictionary, ref
 
 from coord._concurrency.event_loops import cancel_task, running_event_loop, this_task, when_set
-from coord._concurrency.task_wakeups import schedule_on_loop
 from coord._features.locks.hold_state import CALLS_SECONDS
 from coord._features.locks.left_calls import ExecutorCall, LeftCalls
 from coord._logs.logs import Log
 from coord.aio.call_graph import has_stopped_waiting, is_in_as_completed, waiters_of
-from coord.aio.executors import leave_context, tasks_under, track
+from coord.aio.executors import leave_context, track
+from coord.aio.work_tasks import schedule_stop, tasks_under
 
 _log = Log("coord.locks")
 
@@ -69,7 +69,7 @@ class AwaitedTasks:
         self._untrack = track(left)
         self._unsubscribes = [_before_cancel(task, self._on_cancel)]
         if stopping is not None:
-            self._unsubscribes.append(when_set(stopping, partial(schedule_on_loop, self._loop, self._on_stop)))
+            self._unsubscribes.append(when_set(stopping, partial(schedule_stop, self._loop, self._on_stop)))
 
     def end(self, error: BaseException | None) -> None:
         """Record that the work has ended, with `error` if it has raised an exception. Idempotent."""

@@ -52,10 +52,14 @@ def leave_context(left: LeftCalls) -> None:
     _markers.set(tuple(marker for marker in _markers.get() if left not in marker))
 
 
-def tasks_under(left: LeftCalls, loop: asyncio.AbstractEventLoop) -> list[asyncio.Task[Any]]:
-    """Return the unfinished tasks that have inherited the context of `track`, including the tracked task itself."""
-    marker = [left]
-    return [task for task in asyncio.all_tasks(loop) if marker in task.get_context().get(_markers, ())]
+def tasks_by_work(loop: asyncio.AbstractEventLoop) -> dict[LeftCalls, list[asyncio.Task[Any]]]:
+    """Return the unfinished tasks of `loop`, under the argument of each `track` whose context they have inherited."""
+    tasks: dict[LeftCalls, list[asyncio.Task[Any]]] = {}
+    for task in asyncio.all_tasks(loop):
+        for marker in task.get_context().get(_markers, ()):
+            for left in marker[:]:
+                tasks.setdefault(left, []).append(task)
+    return tasks
 
 
 class _RunInExecutor:

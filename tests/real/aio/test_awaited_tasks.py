@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+from asyncio import FIRST_COMPLETED
 from contextlib import suppress
 
 import pytest
@@ -223,6 +224,35 @@ def test_many_tasks_do_not_take_a_quadratic_number_of_steps(monkeypatch):
 
     run(main())
     assert len(visits) < 10 * count
+
+
+@pytest.mark.parametrize("cancel_after", [0, NEVER])
+def test_shard_items_that_stop_together_share_the_search_for_their_tasks(monkeypatch, cancel_after):
+    count, searches, all_tasks = 20, [], asyncio.all_tasks
+
+    async def main():
+        async def work(shard):
+            tasks[shard] = asyncio.create_task(asyncio.Event().wait())
+            await asyncio.wait([tasks[shard], asyncio.create_task(shard.wait_stopping())], return_when=FIRST_COMPLETED)
+
+        tasks = {}
+        async with one() as here:
+            shards = here.shards("s", count=count, cancel_after=cancel_after)
+            shards.on_assigned(work)
+            await soon(lambda: len(tasks) == count)
+            monkeypatch.setattr(awaited_tasks, "FINISH_SECONDS", NEVER)
+            monkeypatch.setattr(asyncio, "all_tasks", lambda loop=None: searches.append(loop) or all_tasks(loop))
+            closing = threading.Thread(target=shards.sync.close)
+            closing.start()
+            until(lambda: all(shard.stopping.is_set() for shard in tasks))  # blocks the loop, so the stops accumulate
+            await soon(lambda: all(task in awaited_tasks._entries for task in tasks.values()))
+            monkeypatch.setattr(asyncio, "all_tasks", all_tasks)
+            for task in tasks.values():
+                task.cancel()
+            await asyncio.to_thread(closing.join)
+
+    run(main())
+    assert 0 < len(searches) < count / 2
 
 
 def test_nested_tasks_get_one_cancellation_each():

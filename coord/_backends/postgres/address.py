@@ -7,7 +7,7 @@ import re
 from contextlib import suppress
 from dataclasses import dataclass, field
 from difflib import get_close_matches
-from urllib.parse import unquote
+from urllib.parse import quote, unquote
 
 from coord._backends.stores import POSTGRES_SCHEME
 from coord.errors import ConfigurationError
@@ -41,6 +41,8 @@ _DEFAULTS = {
 
 _QUERY = re.compile(r"\?(?=[\w.-]+=|$)")
 _SERVER = re.compile(r"(?:\[(?P<ipv6>[\w:.%-]+)\]|(?P<host>[\w.%~-]*))(?::(?P<port>[0-9]*))?")
+#: A socket's directory, as `Address.shown` has it.
+_SHOWN_SOCKET = re.compile(r"(?<![^,])\[(/[^\]]*)\]")
 _ENCODE = "Percent-encode special characters in the user, password and database, such as %40 for @ and %2F for /"
 _FORM = f"Use postgresql://USER:PASSWORD@HOST:PORT/DATABASE?sslmode=require. {_ENCODE}"
 
@@ -74,7 +76,7 @@ def parse(url: str) -> Address:
     head, query = [*_QUERY.split(rest, maxsplit=1), ""][:2]
     login, _, location = head.rpartition("@")
     user, _, password = login.partition(":")
-    servers, slash, database = location.partition("/")
+    servers, slash, database = _SHOWN_SOCKET.sub(lambda match: quote(match[1], safe=""), location).partition("/")
     # Without a path after the last @, that character may belong to the name of the database.
     if "/" in user or ("/" in password and not slash) or re.search(r"[/?\r\n]|[&; ]\w+=", database):
         raise _invalid("its parts cannot be told apart", _FORM)

@@ -142,3 +142,12 @@ def test_redaction_leaves_other_words_intact():
     address = parse("postgres://u:on@[::1]:7/d?sslpassword=a.b")
     assert address.redact('connection "on" a.b') == 'connection "***" ***'
     assert address.shown == "postgresql://u@[::1]:7/d"
+
+
+@pytest.mark.parametrize(
+    "servers", ["@/d?host=/var/run/postgresql", "@/d?host=/cloudsql/p:r:i&port=7", "@%2Ftmp%2F50%25:7,[::1]:8,h:9/d"]
+)
+def test_the_shown_address_leads_to_the_same_servers(servers):
+    """`Moved` advises that address, and `coord move --undo` connects to it."""
+    address = parse(f"postgresql://u{servers}")
+    assert parse(address.shown) == address

@@ -17,6 +17,7 @@ from typing import Any
 from weakref import WeakKeyDictionary, ref
 
 from coord._concurrency.event_loops import cancel_task, running_event_loop, this_task, when_set
+from coord._concurrency.task_wakeups import schedule_on_loop
 from coord._features.locks.hold_state import CALLS_SECONDS
 from coord._features.locks.left_calls import ExecutorCall, LeftCalls
 from coord._logs.logs import Log
@@ -67,6 +68,7 @@ class AwaitedTasks:
         #: Those whose time is over, each with its count of cancellations at that time.
         self._overdue: dict[_Task, int] = {}
         self._untrack = track(left)
+        left.on_exempt = partial(_exempt_waiters_soon, self._loop)
         self._unsubscribes = [_before_cancel(task, self._on_cancel)]
         if stopping is not None:
             self._unsubscribes.append(when_set(stopping, partial(schedule_stop, self._loop, self._on_stop)))
@@ -192,6 +194,17 @@ def exempt_this_task(call: asyncio.Future[Any]) -> None:
     if (task := asyncio.current_task()) is not None:
         _ending[task] = ref(call)
         _exempt_ending_tasks()
+
+
+def _exempt_waiters_soon(loop: asyncio.AbstractEventLoop, call: ExecutorCall) -> None:
+    """Like `exempt_this_task`, for the tasks that await a blocking call such as `resign` through an executor."""
+
+    def exempt() -> None:
+        if call.outcome is not None and (outcome := call.outcome()) is not None:
+            _ending.update(dict.fromkeys(waiters_of(outcome), ref(outcome)))
+            _exempt_ending_tasks()
+
+    schedule_on_loop(loop, exempt)
 
 
 def _exempt_ending_tasks() -> None:

@@ -126,6 +126,7 @@ class _Outcome(asyncio.Future[Any]):
         super().__init__(loop=source.get_loop())
         self._source: asyncio.Future[Any] | None = source
         self._call = call
+        call.outcome = ref(self)
         self._is_awaited = False
         self._awaiting: set[LeftCalls] = set()
         source.add_done_callback(self._copy)

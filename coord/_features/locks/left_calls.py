@@ -30,6 +30,9 @@ LATE_HOLDS: CallerVar[set[Hold]] = CallerVar(set, per_lifetime=True)
 class ExecutorCall:
     """One call of `run_in_executor` under the holds of `owners`."""
 
+    #: A weak reference to the future through which tasks await the call.
+    outcome: Callable[[], Any] | None = None
+
     def __init__(self, owners: list[LeftCalls]) -> None:
         self.owners = owners
         #: Done when the function has ended, or can no longer start.
@@ -61,6 +64,8 @@ class LeftCalls:
 
     #: A weak reference to the task of the block or function. `coord.aio.executors.track` sets it.
     task: Callable[[], object] | None = None
+    #: Called on an executor's thread if its call starts to wait for the end of the hold.
+    on_exempt: Callable[[ExecutorCall], None] | None = None
     _is_closed = False
 
     def __init__(self, hold: HoldState) -> None:
@@ -206,3 +211,5 @@ def exempt_this_thread(is_ending: Callable[[HoldState], bool]) -> None:
         call.owners = [owner for owner in call.owners if owner not in exempt]
         for owner in exempt:
             owner.discard(call)
+            if owner.on_exempt is not None:
+                owner.on_exempt(call)

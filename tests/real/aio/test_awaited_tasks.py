@@ -388,15 +388,20 @@ def test_the_task_of_a_lock_block_keeps_running():
 
 
 @pytest.mark.parametrize("is_first", [True, False], ids=["ends the term", "follows its end"])
-def test_a_task_that_resigns_does_not_wait_for_itself(finish_seconds, is_first):
+@pytest.mark.parametrize("on_thread", [False, True], ids=["awaited", "on a thread"])
+def test_a_task_that_resigns_does_not_wait_for_itself(finish_seconds, is_first, on_thread):
     finish_seconds(NEVER)
 
     async def main():
+        def resign_in_worker():
+            return election.sync.resign()
+
         async def resign():
             started.set()
             if not is_first:
                 await asyncio.wait([election.task])
-            (result,) = await asyncio.gather(election.resign())
+            call = asyncio.to_thread(resign_in_worker) if on_thread else election.resign()
+            (result,) = await asyncio.gather(call)
             resigned.set_result(result)
 
         async def lead(leadership):

@@ -7,7 +7,7 @@ import signal
 
 import pytest
 
-from real.repository.guide_programs import OPENING, console, here, host, snippet, start  # noqa: F401
+from real.repository.guide_programs import CONSOLE, OPENING, console, here, host, snippet, start  # noqa: F401
 from support.command_line import output
 from support.pages import inline
 from support.waiting import MAX_WAIT, until
@@ -22,9 +22,11 @@ def test_a_broadcast_reaches_every_running_worker_each_time(here, console):
     until(lambda: all(each.ask("seen") == repr(["user/7"] * 3) for each in workers), "each worker has every message")
 
 
-def test_the_rate_limit_counts_the_calls_of_all_workers_in_each_period(here, console):
+def test_the_rate_limit_counts_the_calls_of_all_workers_in_each_period(host, here, console):
     code = f"{OPENING}now = [0]\n" + snippet("config-details", "def allow_login", {"time.time()": "now[-1]"})
-    first, second = console(code), console(code)
+    # As on another machine, the second worker has its own seed for hash().
+    first, second = console(code), host.start("-c", code + CONSOLE, forked=False, PYTHONHASHSEED="random")
+    assert second.read() == "ready"
     assert [each.ask("allow_login('ada')") for each in (first, second) * 3] == ["True"] * 5 + ["False"]
     assert first.ask("allow_login('bob')") == "True"
     first.ask("now.append(60)")

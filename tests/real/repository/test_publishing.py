@@ -14,7 +14,6 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import pytest
-import yaml
 
 import coord
 from support.checkout import ROOT
@@ -82,6 +81,7 @@ def test_the_description_installs_the_chosen_name_and_links_to_the_tag(clone: Pa
     assert prepare(clone).stderr == ""
     description = metadata(clone)["long_description"]
     assert "pip install other-name && .venv/bin/coord demo" in blocks(description, "sh")[0]
+    assert re.search(r"You need Python 3\.\d+ or later", description)
     original = (ROOT / "README.md").read_text(encoding="utf-8")
     assert blocks(description, r"\w+")[1:] == blocks(original, r"\w+")[1:]
     targets = re.findall(r'(?:\]\(|src="|href=")([^)"]+)', description)
@@ -151,8 +151,12 @@ def test_a_failure_changes_no_file(clone: Path) -> None:
     check("Cannot replace the installation in docs/guides/installation.md")
 
 
-def test_only_jobs_without_the_projects_code_can_publish_and_only_after_the_tests() -> None:
-    workflow = yaml.safe_load((ROOT / ".github/workflows/release.yml").read_text(encoding="utf-8"))
+@pytest.fixture
+def workflow() -> dict:
+    return pytest.importorskip("yaml").safe_load((ROOT / ".github/workflows/release.yml").read_text(encoding="utf-8"))
+
+
+def test_only_jobs_without_the_projects_code_can_publish_and_only_after_the_tests(workflow: dict) -> None:
     jobs = workflow["jobs"]
     assert workflow["permissions"] == {}
     writers = [name for name, job in jobs.items() if "write" in job["permissions"].values()]
@@ -160,3 +164,24 @@ def test_only_jobs_without_the_projects_code_can_publish_and_only_after_the_test
     assert not any("run" in step or "checkout" in step["uses"] for name in writers for step in jobs[name]["steps"])
     assert (jobs["test"]["needs"], jobs["publish"]["needs"]) == ("build", "test")
     assert "publish" in jobs["site"]["needs"]
+
+
+def test_the_workflow_tests_the_wheel_that_it_publishes(workflow: dict) -> None:
+    def artifact(job: str, action: str) -> dict[str, str]:
+        (step,) = (step for step in workflow["jobs"][job]["steps"] if step.get("uses", "").startswith(action))
+        return step["with"]
+
+    built = artifact("build", "actions/upload-artifact@")
+    tested, published = (artifact(job, "actions/download-artifact@") for job in ("test", "publish"))
+    assert built["name"] == tested["name"] == published["name"]
+    directory = tested["path"].replace("${{ runner.temp }}", '"$RUNNER_TEMP"')
+    assert f" --installpkg {directory}/*.whl" in workflow["jobs"]["test"]["steps"][-1]["run"]
+
+
+def test_the_scripts_output_decides_whether_the_workflow_deploys_the_site(workflow: dict) -> None:
+    """GitHub treats an unknown step or output as empty, so a mistake here would silently skip the site."""
+    build, site = workflow["jobs"]["build"], workflow["jobs"]["site"]
+    (step,) = (step for step in build["steps"] if step.get("run") == "python .ci/publish.py")
+    assert "GH_TOKEN" in step["env"]
+    assert build["outputs"]["site"] == f"${{{{ steps.{step['id']}.outputs.site }}}}"
+    assert "build" in site["needs"] and site["if"] == "needs.build.outputs.site != ''"

@@ -119,6 +119,11 @@ def test_systemd_accepts_the_unit(machine: Machine, tmp_path: Path) -> None:
     assert [line for line in done.stderr.splitlines() if "shop.service" in line] == []
 
 
+def test_the_service_starts_at_boot_and_after_any_exit() -> None:
+    # Without a target, `systemctl enable` only prints a notice. uvicorn can exit with 0 after a failed startup.
+    assert (SETTINGS.get("WantedBy"), SETTINGS.get("Restart")) == ("multi-user.target", "always")
+
+
 def test_each_timeout_of_a_stop_outlasts_the_one_inside_it() -> None:
     config = pytest.importorskip("gunicorn.config")
     (for_jobs,) = map(int, re.findall(r"waits up to (\d+) s for running jobs", PAGE))

@@ -92,7 +92,15 @@ class Server:
 
     def begin_stop(self):
         self.program.send_signal(signal.SIGTERM)
-        until(lambda: not self._is_listening(), "the server stops listening")
+        until(self._is_port_free, "the server stops listening")
+
+    def _is_port_free(self):
+        # It must not connect, because asyncio logs an error for a connection that it accepts while its server closes.
+        try:
+            socket.create_server(("127.0.0.1", self._port)).close()
+        except OSError:
+            return False
+        return True
 
 
 def answer(connection):

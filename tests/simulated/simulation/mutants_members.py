@@ -27,6 +27,7 @@ from simulated.simulation.scenarios_changes import (
     another_groups_leader_introduces_itself,
     not_all_are_there_to_found_a_group,
     one_slept_while_its_leader_got_another_disk,
+    refused_before_its_removal_has_committed,
     refused_by_one_that_lags,
     removed_without_notice,
     replaced_while_it_runs,
@@ -328,6 +329,7 @@ WHO_IS_LISTENED_TO = [
             "return ANY if core.history.at(core.commit)[1].has(name, incarnation) else",
             "return",
         ),
+        scenario=refused_before_its_removal_has_committed,
     ),
     mutant(
         "a rejection never expires",

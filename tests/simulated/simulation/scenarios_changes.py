@@ -591,6 +591,24 @@ def refused_by_one_that_lags(seed: int) -> None:
     until(sim, lambda: has_all(sim, process), "the replacement has caught up")
 
 
+def refused_before_its_removal_has_committed(seed: int) -> None:
+    """A majority rejects a member because of a removal that has not committed. That member must keep running."""
+    sim = GroupSimulation(seed, quiet(sync_time=0.001))
+    leader = leader_of(sim)
+    let_pass(sim, 1.0)
+    leaves, stays = others(sim, leader.name)
+    process, core = sim.process(leaves), sim.process(stays).replica.core
+    sim.network.cut(between([leaves], [leader.name, stays]))
+    ask(sim, leader, REMOVE, leaves)
+    until(sim, lambda: leaves not in core.membership.members, "both other members have the removal")
+    sim.network.cut(between([leader.name], [stays]))
+    until(sim, lambda: leader.replica.core.role != LEADER, "the leader steps down")
+    assert leader.replica.core.commit < core.history.latest_index
+    sim.network.restore(between([leaves], [leader.name, stays]))
+    let_pass(sim, 10.0)
+    assert not process.dead
+
+
 def two_changes_asked_for_at_once(seed: int) -> None:
     """A leader waits for the voters to respond before it starts a change.
 
@@ -650,6 +668,7 @@ CHANGE_SCENARIOS = [
     replaced_while_it_runs,
     a_leader_that_followed_the_one_it_replaces,
     refused_by_one_that_lags,
+    refused_before_its_removal_has_committed,
     two_changes_asked_for_at_once,
     a_learner_is_promoted_when_asked,
 ]

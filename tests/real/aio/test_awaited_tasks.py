@@ -12,8 +12,9 @@ import coord.aio
 from coord._extensions.jobs import operations
 from coord._extensions.jobs.store import CoordinatorStore
 from coord._features.calls.caller import caller_of
+from coord._features.locks.left_calls import LeftCalls
 from coord._logs import logs
-from coord.aio import awaited_tasks
+from coord.aio import awaited_tasks, executors, work_tasks
 from real.aio.support import lose_session, one, run, soon
 from support.node_group import STEADY
 from support.shard_workers import short_delays  # noqa: F401
@@ -255,6 +256,43 @@ def test_shard_items_that_stop_together_share_the_search_for_their_tasks(monkeyp
     assert 0 < len(searches) < count / 2
 
 
+def test_a_shared_search_is_not_reused_after_other_code_has_run():
+    async def main():
+        def stop():
+            work_tasks.tasks_under(left, loop)
+
+        def create_and_search():
+            task = loop.create_task(asyncio.sleep(0))
+            found.set_result(task in work_tasks.tasks_under(left, loop))
+
+        loop, found, left = asyncio.get_running_loop(), asyncio.Future(), LeftCalls(hold=None)
+        untrack = executors.track(left)
+        # The second stop keeps the batch alive while `create_and_search` runs.
+        work_tasks.schedule_stop(loop, stop)
+        loop.call_soon(loop.call_soon, create_and_search)
+        work_tasks.schedule_stop(loop, stop)
+        assert await found
+        untrack()
+
+    run(main())
+
+
+def test_a_task_that_is_created_in_a_lock_block_belongs_to_the_enclosing_leader():
+    async def main():
+        async def lead(leadership):
+            async with here.lock("inner"):
+                await poller.start_polling(leadership)
+
+        poller = Poller()
+        async with one() as here:
+            election = start(here, "on_elected", lead)
+            await poller.started.wait()
+            assert await election.resign()
+            assert poller.steps == ["ended"]
+
+    run(main())
+
+
 def test_nested_tasks_get_one_cancellation_each():
     async def main():
         async def library(leadership):
@@ -414,6 +452,35 @@ def test_a_task_that_resigns_does_not_wait_for_itself(finish_seconds, is_first, 
             if not is_first:
                 election.task.cancel()
             assert await resigned
+
+    run(main())
+
+
+def test_a_left_task_that_resigns_on_a_thread_waits_only_for_the_other_tasks(finish_seconds):
+    finish_seconds(NEVER)
+
+    async def main():
+        def resign_in_worker():
+            return election.sync.resign()
+
+        async def resign():
+            await soon(lambda: poller.task in awaited_tasks._entries)
+            return await asyncio.to_thread(resign_in_worker)
+
+        async def lead(leadership):
+            poller.task = asyncio.create_task(poller.poll(leadership))
+            poller.resigning = asyncio.create_task(resign())
+            await asyncio.wait([poller.task, poller.resigning])
+
+        poller = Poller()
+        async with one() as here:
+            election = start(here, "on_elected", lead)
+            await poller.started.wait()
+            first = asyncio.create_task(election.resign())
+            await soon(lambda: poller.resigning in awaited_tasks._ending)
+            poller.task.cancel()
+            assert await poller.resigning and await first
+            assert poller.steps == ["ended"]
 
     run(main())
 

@@ -29,13 +29,13 @@ for line in sys.stdin:
 """
 #: The start of the pages whose later snippets continue the first one.
 OPENING = 'import coord\nhere = coord.from_env(data_dir="shared")\nconfig = here.config\n'
-#: Runs the application's lifespan, as a server does.
+#: Runs the application's lifespan, as a server does. With WebSockets, uvicorn may load wsproto, and warn about it.
 LIFESPAN = """
 import asyncio
 from uvicorn import Config
 from uvicorn.lifespan.on import LifespanOn
 async def serve():
-    server = LifespanOn(Config(app, log_config=None))
+    server = LifespanOn(Config(app, ws="none", log_config=None))
     await server.startup()
     print("started")
     while await asyncio.to_thread(input):

@@ -158,7 +158,7 @@ def test_the_code_for_shards(workdir: Path) -> None:
 # ---------------------------------------------------------------------------------------------------------------------
 # asyncio.md
 
-#: Runs the lifespan twice, on different event loops.
+#: Runs the lifespan twice, on different event loops. With WebSockets, uvicorn may load wsproto, and warn about it.
 SERVE = """
 {code}
 import signal
@@ -166,7 +166,7 @@ from uvicorn import Config
 from uvicorn.lifespan.on import LifespanOn
 signal.signal(signal.SIGTERM, signal.default_int_handler)
 async def serve():
-    server = LifespanOn(Config(app, log_config=None))
+    server = LifespanOn(Config(app, ws="none", log_config=None))
     await server.startup()
     async with here.config.watch("sweeper") as events:
         async for event in events:

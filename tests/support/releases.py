@@ -11,7 +11,7 @@ RELEASE_0_12 = "ab07858d"
 #: The release before the changelog's first section, to which users must be able to roll back.
 PREVIOUS = RELEASE_0_12
 #: The newest protocol version of each release.
-RELEASES = {RELEASE_0_12: 6}
+RELEASES = {RELEASE_0_12: 6, "247e0f3e": 6}
 
 
 def files_of(commit: str, directory: str) -> set[str]:

@@ -41,9 +41,7 @@ from support.waiting import LONG_WAIT, MAX_WAIT
 
 RECORD = Path(__file__).resolve().parent / "stored/api.json"
 #: The accepted differences from the record. Each needs an upgrade step in the changelog.
-BREAKS = [
-    f"{module}.Health.{name} is gone" for module in ("coord", "coord.aio") for name in ("alive", "ready", "leads")
-]
+BREAKS = []
 MODULES = [
     *PACKAGES,
     "coord.contrib.celery",
